@@ -27,32 +27,42 @@ function Rooms({ address }) {
   return html`<${Part} id="rooms" title="Live objects in memory" part=${part} show=${show} />`;
 }
 
+// The query for the objects that last changed between two local times. Either may be missing.
+function period(since, before) {
+  const bounds = Object.entries({ changed_since_ms: Date.parse(since), changed_before_ms: Date.parse(before) });
+  return Object.fromEntries(bounds.filter(([, ms]) => !Number.isNaN(ms)));
+}
+
 export function Keys({ address }) {
-  const { kind, prefix = '', after = '' } = address;
-  const filter = (event) => {
-    history.replaceState(null, '', objectsAt({ kind, prefix: event.target.value }));
+  const { kind, prefix = '', after = '', since = '', before = '' } = address;
+  const filter = (field) => (event) => {
+    history.replaceState(null, '', objectsAt({ kind, prefix, since, before, [field]: event.target.value }));
     dispatchEvent(new Event('hashchange'));
   };
+  const part = usePart('keys', { kind, prefix: typedKey(prefix), after, ...period(since, before) });
 
-  const row = ({ key, version, bytes, shard, alarm_ms: alarm }) => html`<tr key=${key}>
+  const row = ({ key, version, bytes, shard, changed_ms: changed, alarm_ms: alarm }) => html`<tr key=${key}>
     <${KeyCell} kind=${kind} of=${key} />
     <td data-label="version">${amount(version)}</td>
     <td>${size(bytes)}</td>
     <td data-label="shard">${shard}</td>
+    <td data-label="changed">${changed != null && time(changed)}</td>
     <td data-label="alarm">${alarm != null && time(alarm)}</td>
   </tr>`;
   const show = ({ objects, next }) => html`
-    ${objects.length ? html`<table><${Columns} titles=${['Key', 'Version', 'State', 'Shard', 'Alarm']} /><tbody>${objects.map(row)}</tbody></table>`
-      : html`<${Empty}>${prefix || after ? 'No stored key matches.' : 'No object of this kind is stored. To find an object, type its kind, a slash and its key.'}<//>`}
+    ${objects.length ? html`<table><${Columns} titles=${['Key', 'Version', 'State', 'Shard', 'Changed', 'Alarm']} /><tbody>${objects.map(row)}</tbody></table>`
+      : html`<${Empty}>${prefix || after || since || before ? 'No stored key matches.' : 'No object of this kind is stored. To find an object, type its kind, a slash and its key.'}<//>`}
     <${Pages} address=${address} next=${next} />`;
 
   return html`
     <div class="line">
       <${Trail}>${kind}<//>
-      <input class="end" type="search" aria-label="Keys that begin with" placeholder="Keys that begin with" value=${prefix} onInput=${filter} />
+      <label class="end faint">Changed since <input type="datetime-local" value=${since} onInput=${filter('since')} /></label>
+      <label class="faint">Changed before <input type="datetime-local" value=${before} onInput=${filter('before')} /></label>
+      <input type="search" aria-label="Keys that begin with" placeholder="Keys that begin with" value=${prefix} onInput=${filter('prefix')} />
     </div>
     <${Rooms} address=${address} />
-    <${Part} id="keys" title="Stored objects" part=${usePart('keys', { kind, prefix: typedKey(prefix), after })} show=${show} />`;
+    <${Part} id="keys" title="Stored objects" part=${part} show=${show} />`;
 }
 
 function Listed({ kind, task, state }) {

@@ -26,7 +26,7 @@ export function Objects({ hash }) {
   // In a new view, the link that had the focus is gone, so the focus moves to the top. A filter being typed in keeps
   // it.
   useLayoutEffect(() => {
-    if (document.activeElement.type === 'search') return;
+    if (['search', 'datetime-local'].includes(document.activeElement.type)) return;
     main.current.focus({ preventScroll: true });
     scrollTo(0, 0);
   }, [place, address.after]);

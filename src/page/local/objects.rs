@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use leasehold_model::InvalidValue;
 use leasehold_objects_storage::limits::{self, MAX_KEY_BYTES};
 use leasehold_persistence::objects::inspect::{
-    Extent, MAX_STATE_CHARS, Selection, WorkCounts, WorkSelection, WorkState,
+    Extent, MAX_STATE_CHARS, Period, Selection, WorkCounts, WorkSelection, WorkState,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,6 +27,8 @@ pub(super) struct ListQuery {
     kind: String,
     prefix: String,
     after: String,
+    changed_since_ms: Option<i64>,
+    changed_before_ms: Option<i64>,
 }
 
 impl ListQuery {
@@ -36,7 +38,8 @@ impl ListQuery {
                 limits::check_text(field, text, MAX_KEY_BYTES).map_err(usage)?;
             }
         }
-        Ok(Selection { prefix: &self.prefix, after: &self.after, limit: ROWS, ..Selection::default() })
+        let changed = Period { since: self.changed_since_ms, before: self.changed_before_ms };
+        Ok(Selection { prefix: &self.prefix, after: &self.after, changed, limit: ROWS })
     }
 }
 

@@ -586,6 +586,18 @@ test('the page says what is so', async (t) => {
     assert.ok(service.command('objects', 'show', 'room', 'ad\u200dmin').startsWith('room "ad\\u{200d}min" in'));
   });
 
+  await check('X7: the list shows when each object last changed, and selects by that time', async (page) => {
+    await service.call('say', 'dated', 'ann', 'hi');
+    await find(page, 'room');
+    await page.getByLabel('Keys that begin with').fill('dated');
+    await page.getByLabel('Changed since').fill('2000-01-01T00:00');
+    await shows(page, '#keys', /Changed Alarm dated .* \d\d:\d\d:\d\d/);
+    await page.getByLabel('Changed before').fill('2001-01-01T00:00');
+    await shows(page, '#keys', /No stored key matches/);
+    await page.reload();
+    await shows(page, '#keys', /No stored key matches/);
+  });
+
   await check('a live room that stores nothing is listed with its connections', async (page) => {
     await Promise.all(['attic', 'attic', 'cellar'].map((key) => service.connect('lounge', key)));
     await find(page, 'lounge');

@@ -86,6 +86,19 @@ def test_v2_no_token_other_user_foreign_site_or_rebound_name_reads_or_changes_ob
     assert [it["key"] for it in forwarded.value["objects"]] == ["lobby"]
 
 
+def test_x7_the_list_has_the_time_of_the_last_change_and_selects_by_it(units: LocalUnits) -> None:
+    unit, page = start(units), serve(units)
+    assert call(unit.public, "POST /say/lobby", ["ann", "hi"]).status == 200
+    [lobby] = page.read("keys?kind=room")["objects"]
+    earlier, later = lobby["changed_ms"] - 1000, lobby["changed_ms"] + 1000
+    for period, found in (
+        (f"changed_since_ms={earlier}&changed_before_ms={later}", [lobby]),
+        (f"changed_since_ms={later}", []),
+        (f"changed_before_ms={earlier}", []),
+    ):
+        assert page.read(f"keys?kind=room&{period}")["objects"] == found
+
+
 def test_v3_looking_makes_no_table_and_no_object_and_an_idle_page_has_no_session(units: LocalUnits) -> None:
     stored = "SELECT (SELECT count(*) FROM pg_attribute), (SELECT count(*) FROM leasehold_objects.objects)"
     sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND usename IS NOT NULL"
@@ -121,6 +134,7 @@ def test_v4_one_of_more_failures_than_status_lists_is_retried_and_each_change_is
         (f"{CHANGE}&verb=drop&key=lobby&flag=message&value=x", "value"),
         ("GET /v1/objects/keys?kind=a%20b", "kind"),
         ("GET /v1/objects/keys?kind=room&prefix=%00", "prefix"),
+        ("GET /v1/objects/keys?kind=room&changed_since_ms=today", "changed_since_ms"),
         ("GET /v1/objects/object?kind=room&key=a&part=work&limit=1001", "limit"),
     ):
         refusal = page.ask(request)
