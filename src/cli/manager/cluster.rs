@@ -18,11 +18,16 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct ClusterArgs {
     /// The database that `up` was given, which has the managers and the tokens [default with --name: DATABASE_URL]
-    #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
+    #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true, value_parser = store_url)]
     store: Option<String>,
     /// The name that `up` was given [default: that of the database's only cluster]
     #[arg(id = "cluster_name", long = "name", value_name = "NAME", env = "LEASEHOLD_NAME")]
     name: Option<ClusterName>,
+}
+
+/// Refuses an empty `--store`, as from a misspelt shell variable. It would send the command to `DATABASE_URL` instead.
+fn store_url(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("expected a URL") } else { Ok(text.to_owned()) }
 }
 
 /// What is known of a cluster. By default, nothing.

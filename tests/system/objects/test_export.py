@@ -51,10 +51,12 @@ def test_x8_an_export_selects_by_kind_keys_prefix_and_time_and_names_a_missing_k
     assert selected("--kind", "counter") == ["counter ann"]
     assert selected("--prefix", "ann") == ["counter ann", "room ann", "room anna"]
     assert selected("--kind", "room", "--key", "bob", "--key", "ann") == ["room ann", "room bob"]
-    assert selected(*early) == selected("--kind", "room", "--key", "ann", "--key", "anna", *early) == ["room anna"]
+    assert selected(*early) == ["room anna"]
 
     ended = transfer(fresh, "export", "-", "--kind", "room", "--key", "eve")
     assert (ended.returncode, "skipped room eve: it is not stored" in ended.stderr) == (FAILED, True)
+    ended = transfer(fresh, "export", fresh.folder / "none.jsonl", "--kind", "rooms")
+    assert (ended.returncode, list(fresh.folder.glob("*.jsonl")), list(fresh.folder.glob("*.partial"))) == (FAILED, [], [])
 
 
 def test_x8_an_export_makes_a_private_file_replaces_none_and_counts_the_messages_that_it_lacks(fresh: Cluster) -> None:

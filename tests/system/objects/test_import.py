@@ -20,7 +20,8 @@ from system.objects.transfer import (
     time_text,
     transfer,
 )
-from testbed.commands import output
+from testbed.commands import attempt, output
+from testbed.paths import BIN
 from testbed.waiting import wait_for
 
 in_python = pytest.mark.only("python")
@@ -150,7 +151,19 @@ def test_x8_a_file_as_people_save_it_is_read_right(shared: Cluster) -> None:
     first, second, third = (json.dumps(room(key, alarm=None, version=None)) for key in keys)
     joined = f"\ufeff{first}\r\n\r\n  {second} \t\n\ufeff{third}"
     assert counts(transfer(shared, "import", save(shared, joined), "--json")) == {"created": 3}
-    assert counts(transfer(shared, "import", save(shared, ""), "--json")) == {}
+
+
+@in_python
+@pytest.mark.only("sqlite")
+def test_x8_an_empty_store_an_empty_file_and_a_selection_of_nothing_are_refused(shared: Cluster) -> None:
+    key = shared.key()
+    file = save(shared, text_of([room(key)]))
+    for words in ([save(shared, "")], [file, "--kind", "rooms"], [file, "--kind", "room", "--key", key, "--key", "other"]):
+        assert transfer(shared, "import", *words).returncode == FAILED, words
+
+    words = ("objects", "import", file, "--store", "", "--name", "leasehold", "--manager", shared.manager_grpc)
+    ended = attempt("env", f"DATABASE_URL={shared.store}", BIN / "shard-manager", *words)
+    assert (ended.returncode, shared.room(key)) == (USAGE, None)
 
 
 BAD = room("bad")

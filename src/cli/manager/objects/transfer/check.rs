@@ -2,8 +2,10 @@
 
 use super::duplicates::{Duplicate, Duplicates};
 use super::reader::{Input, Reader};
+use super::selection::nothing_selected;
 use super::{Progress, name, temporary_failed};
-use crate::cli::Failure;
+use crate::cli::{Exit, Failure};
+use crate::operator::text::quoted;
 use leasehold_objects_storage::Error;
 use leasehold_objects_storage::entries::Logs;
 use leasehold_objects_storage::whole::{self, Content, Head, MAX_TIMER_BYTES, MAX_TIMERS};
@@ -46,7 +48,9 @@ pub(super) fn run(input: &Input) -> Result<(), Failure> {
     let mut duplicates = Duplicates::new().map_err(temporary_failed)?;
     let mut progress = Progress::new("lines checked");
 
+    let mut missing = input.selected.keys.clone();
     while let Some(head) = reader.head()? {
+        missing.remove(&*head.id.key);
         let bad_line = |reader: &Reader, why| reader.bad_line(format!("{}: {why}", name(&head.id)));
         whole::check_head(&head).map_err(|why| bad_line(&reader, why))?;
         duplicates.note(&head.id, reader.line).map_err(temporary_failed)?;
@@ -62,6 +66,12 @@ pub(super) fn run(input: &Input) -> Result<(), Failure> {
         }
     }
 
+    if let Some(key) = missing.first() {
+        return Err(Failure::new(Exit::Failed, format!("--key: no line has {}; nothing was changed", quoted(key))));
+    }
+    if progress.count == 0 {
+        return Err(nothing_selected());
+    }
     match duplicates.earliest().map_err(temporary_failed)? {
         Some(Duplicate { first, second }) => {
             Err(input.bad_line(second, format!("line {first} has the same object or entry already")))

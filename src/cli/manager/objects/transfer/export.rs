@@ -1,11 +1,11 @@
 //! `shard-manager objects export`. It reads only the database.
 
-use super::selection::{Selected, SelectionArgs};
+use super::selection::{Selected, SelectionArgs, nothing_selected};
 use super::{Progress, STANDARD, lines, name, tell};
 use crate::cli::config::ConfigOptions;
 use crate::cli::manager::objects::NamespaceArgs;
 use crate::cli::manager::objects::walk::PAGE;
-use crate::cli::{Exit, Failure, show};
+use crate::cli::{Exit, Failure, Signals, show};
 use crate::operator::namespace::unread;
 use crate::operator::text::count;
 use leasehold_objects_storage::ObjectId;
@@ -94,18 +94,7 @@ impl Export<'_> {
             return inspector.bare_keys(namespace, kind, selection).await.map_err(unread);
         }
 
-        let mut page = Vec::new();
-        for key in keys.iter().filter(|key| key.as_str() > after) {
-            if page.len() == PAGE as usize {
-                break;
-            }
-            // If the key is selected, it is the first of those that begin with it.
-            let first = Selection { prefix: key, after: "", changed: *changed, limit: 1 };
-            if changed.is_open() || inspector.bare_keys(namespace, kind, first).await.map_err(unread)?.contains(key) {
-                page.push(key.clone());
-            }
-        }
-        Ok(page)
+        Ok(keys.iter().filter(|key| key.as_str() > after).take(PAGE as usize).cloned().collect())
     }
 
     async fn write_page(
@@ -163,7 +152,11 @@ pub(in crate::cli::manager) async fn run(args: ExportArgs, options: &ConfigOptio
         let folder = absolute.parent().unwrap_or(&absolute);
         let partial =
             tempfile::Builder::new().prefix("export-").suffix(".partial").tempfile_in(folder).map_err(unwritten)?;
-        let counts = write_all(source, &selected, partial.as_file(), unwritten).await?;
+        let mut signals = Signals::listen()?;
+        let counts = tokio::select! {
+            counts = write_all(source, &selected, partial.as_file(), unwritten) => counts?,
+            signal = signals.recv() => return Err(Failure::new(Exit::TryAgain, format!("stopped by {signal}"))),
+        };
         partial.as_file().sync_all().map_err(unwritten)?;
         partial.persist_noclobber(&file).map_err(|it| unwritten(it.error))?;
         counts
@@ -202,6 +195,9 @@ async fn write_all(
 
     let counts =
         Export { source, index: source, selected, write: &mut write, on_missing: &mut on_missing }.run().await?;
+    if counts.objects == 0 {
+        return Err(nothing_selected());
+    }
     output.flush().map_err(unwritten)?;
     let waiting_messages = source.inspector.waiting_messages(source.namespace).await.map_err(unread)?;
     Ok(Counts { skipped, waiting_messages, ..counts })

@@ -163,7 +163,7 @@ impl Job {
         }
 
         let report = RefCell::new(report);
-        let applier = Applier::new(Target { namespace, owners, rules }, &report);
+        let applier = Applier::new(Target { namespace: namespace.clone(), owners, rules }, &report);
         let progress = || format!("{}; {total} are to be stored", report.borrow().counts());
         let ended = walk::watch(applier.run(&input, plan), progress).await;
 

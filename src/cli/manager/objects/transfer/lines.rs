@@ -9,6 +9,7 @@ use leasehold_objects_storage::whole::{Content, Entry, Head, Piece, Timer};
 use leasehold_objects_storage::{Encoded, ObjectId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::error::Category;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -173,8 +174,11 @@ impl Fields<'_> {
 /// Reads a line. Returns the object that it is about, and its piece.
 pub(super) fn read(line: &str) -> Result<(ObjectId, Piece), String> {
     let fields = serde_json::from_str(line).map_err(|error| {
-        let fault =
-            if error.is_eof() { "it ends too early".to_owned() } else { format!("see column {}", error.column()) };
+        let fault = match error.classify() {
+            Category::Eof => "it ends too early".to_owned(),
+            Category::Data => "this is another JSON value".to_owned(),
+            Category::Syntax | Category::Io => format!("see column {}", error.column()),
+        };
         format!("expected one whole JSON object on each line; {fault}")
     });
     let mut fields = Fields(fields?);

@@ -1,7 +1,7 @@
 //! Which objects a command means.
 
-use crate::cli::Failure;
 use crate::cli::manager::objects::list::PeriodArgs;
+use crate::cli::{Exit, Failure};
 use crate::operator::usage;
 use leasehold_objects_storage::limits::{self, MAX_KEY_BYTES};
 use leasehold_objects_storage::whole::Head;
@@ -13,11 +13,12 @@ pub(super) struct SelectionArgs {
     /// Only objects of this kind
     #[arg(long)]
     kind: Option<String>,
-    /// Only the object with this key; give it once for each object
+    /// With --kind: only the object with this key; give it once for each object
     #[arg(long = "key", value_name = "KEY", requires = "kind", allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["prefix", "changed_since", "changed_before"])]
     keys: Vec<String>,
     /// Only keys that begin with this
-    #[arg(long, value_name = "TEXT", conflicts_with = "keys", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     prefix: Option<String>,
     #[command(flatten)]
     changed: PeriodArgs,
@@ -45,6 +46,11 @@ impl SelectionArgs {
         let keys = self.keys.into_iter().collect();
         Ok(Selected { kind: self.kind, keys, prefix: self.prefix.unwrap_or_default(), changed: self.changed.check()? })
     }
+}
+
+/// The failure of a command that has found nothing, as after a typing mistake.
+pub(super) fn nothing_selected() -> Failure {
+    Failure::new(Exit::Failed, "there is no object to take; check the source, and --kind, --prefix and the times")
 }
 
 impl Selected {
