@@ -1,7 +1,7 @@
 //! Every call that an operator's commands and page make.
 
 use super::database::{Backend, Database};
-use super::owner::{LARGE, LARGE_LOG, LIMIT, PAUSED, THINKER, cart};
+use super::owner::{LARGE, LIMIT, LONG, LONG_LOG, PAUSED, THINKER, cart};
 use super::reads::Allowance;
 use super::rows::{BUSY_KEY, BUSY_QUEUE, FAILING, NOW};
 use leasehold_persistence::conformance::objects::NAMESPACE;
@@ -20,11 +20,12 @@ async fn whole_objects(database: &Database) {
     let inspector = &database.inspector;
     let read = async |keys: &[&str]| inspector.read_whole(NAMESPACE, "cart", keys, |_| Ok::<_, ()>(())).await;
     database.measure("small whole objects", read(&["k40", "k41", THINKER, "missing"])).await.unwrap();
+    database.measure("a whole object with large values", read(&[LARGE])).await.unwrap();
     database.measure("waiting_messages", inspector.waiting_messages(NAMESPACE)).await;
 
     // An export reads all entries of its object, and no others.
-    let own = Allowance { table: "stored_entries", rows: LARGE_LOG };
-    database.measure_with("a large whole object", own, read(&[LARGE])).await.unwrap();
+    let own = Allowance { table: "stored_entries", rows: LONG_LOG };
+    database.measure_with("a whole object with a long log", own, read(&[LONG])).await.unwrap();
 }
 
 async fn lists(database: &Database) {

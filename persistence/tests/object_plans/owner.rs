@@ -28,9 +28,11 @@ pub const LIMIT: u32 = 10;
 pub const THINKER: &str = "thinker0";
 /// The object whose alarm is paused.
 pub const PAUSED: &str = "paused0";
-/// An imported object with more entries than an export reads at a time, and with large values.
+/// An imported object with more entries than an export reads at a time.
+pub const LONG: &str = "long0";
+pub const LONG_LOG: u64 = 600;
+/// An imported object whose values an export reads one by one.
 pub const LARGE: &str = "large0";
-pub const LARGE_LOG: u64 = 600;
 
 pub fn cart(key: &str) -> ObjectId {
     ObjectId { kind: "cart".into(), key: key.into() }
@@ -49,7 +51,8 @@ pub async fn make_calls(database: &Database, round: i64) {
     erasure(database, &format!("erased{round}")).await;
     effects(database, &format!("sender{round}"), last_id).await;
     tasks(database, &format!("thinker{round}"), last_id + 10).await;
-    imports(database, &format!("large{round}"), last_id + 40).await;
+    import(database, &format!("long{round}"), last_id + 40, LONG_LOG, "[1]").await;
+    import(database, &format!("large{round}"), last_id + 41, 1, &format!("[{:20000}]", 1)).await;
     memos(database).await;
     reads(database).await;
     pairs(database, last_id + 20).await;
@@ -149,21 +152,20 @@ async fn tasks(database: &Database, key: &str, task: MessageId) {
     swap("remove a task", TaskSwap::new(task + 1, None, TaskChange::Remove)).await;
 }
 
-async fn imports(database: &Database, key: &str, timer_id: MessageId) {
+/// Imports an object with `count` entries and a timer, which all have `value`, as its state does.
+async fn import(database: &Database, key: &str, timer_id: MessageId, count: u64, value: &str) {
     let store = &database.store;
-    let large = Arc::<str>::from(format!("[{:20000}]", 1));
-    let entry = |number| whole::Entry { name: "log".into(), place: Place::number(number), value: "1".into() };
-    let mut entries = Vec::from_iter((1..=LARGE_LOG).map(entry));
-    entries[0].value = Arc::clone(&large);
+    let entry = |number| whole::Entry { name: "log".into(), place: Place::number(number), value: value.into() };
+    let entries = Vec::from_iter((1..=count).map(entry));
 
     let stage = Stage { life: 3_000_000 + timer_id, expires: NEVER };
     database.measure("stage", store.stage(NAMESPACE, stage, 1, &entries)).await;
     assert_eq!(database.measure("staged", store.staged(NAMESPACE, stage)).await.parts, 1);
 
     apply(database, "create", with(key, 0, save("1"), log(1, &[(1, Some("1"))]))).await;
-    let sends = vec![NewMessage { args: Arc::clone(&large), ..timer(timer_id, NEVER, None) }];
+    let sends = vec![NewMessage { args: value.into(), ..timer(timer_id, NEVER, None) }];
     let effects = Effects { receipt: stage.life, receipt_kept_ms: 60_000, sends, ..Effects::default() };
-    let change = Change::Replace { state: Encoded::Json(large), alarm: None, version: 5 };
+    let change = Change::Replace { state: Encoded::Json(value.into()), alarm: None, version: 5 };
     let replace = Commit { effects: Some(Arc::new(effects)), ..Commit::new(cart(key), 1, change) };
     apply(database, "replace", (fence(0, 5), replace)).await;
 }

@@ -26,6 +26,8 @@ from testbed.workloads.live_rooms import application
 
 ACCOUNTS = ("--key", "path:/notes/{key}", "--", PYTHON, Path(__file__).resolve().with_name("accounts.py"))
 DAMAGED = 30
+# One command has a time limit, which a busy machine must keep too.
+IMPORTED_AT_ONCE = 2000
 BUSY = [f"busy-{number}" for number in range(8)]
 
 
@@ -73,7 +75,9 @@ def test_x8_one_command_finds_and_restores_what_a_release_has_damaged_and_nothin
 
     roll_out("good")
     keys = [f"{number:05}" for number in range(stored)]
-    output(import_lines(units, ({"kind": "account", "key": key, "state": {"balance": 5}} for key in keys)))
+    for first in range(0, stored, IMPORTED_AT_ONCE):
+        part = keys[first : first + IMPORTED_AT_ONCE]
+        output(import_lines(units, ({"kind": "account", "key": key, "state": {"balance": 5}} for key in part)))
     *victims, edited = keys[:: stored // DAMAGED][:DAMAGED]
     paths = ["/notes/plan", *(f"/accounts/{key}" for key in (*victims, edited))]
     for path in paths:
