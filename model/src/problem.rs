@@ -12,8 +12,8 @@ use std::fmt::{self, Write};
 
 /// The most problems that a renewal or a status lists. The others are counted.
 pub const MAX_LISTED: usize = 32;
-/// The sort of [`Problem::undeclared_kind`].
-const UNDECLARED_KIND: &str = "kind not declared";
+/// The sort of [`Problem::undeclared_kind`]. It is a code between hosts and the leader, which is never shown.
+const UNDECLARED_KIND: &str = "undeclared_kind";
 
 /// Names one object of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]

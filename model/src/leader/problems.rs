@@ -50,7 +50,7 @@ pub(super) fn undeclared_kinds(records: &Records, state: &ClusterState) -> Vec<S
     for id in executors {
         common.retain(|note| notes_of(id).any(|it| it == *note));
     }
-    common.iter().map(|note| format!("{}: {}", note.what, note.advice)).collect()
+    common.iter().map(|note| format!("kind not declared: {}", note.advice)).collect()
 }
 
 fn first_reported(records: &Records, state: &ClusterState, is_meant: fn(&Problem) -> bool) -> Vec<ProblemStatus> {

@@ -43,8 +43,8 @@ const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
 pub const MAX_TIMER_NAME_BYTES: usize = 256;
 const MAX_TRACE_BYTES: usize = 256;
 const MAX_KEEP_OUTPUT_MS: i64 = 365 * 24 * 3600 * 1000;
-/// The end of the year 9999.
-const LATEST_MS: i64 = 253_402_300_799_999;
+/// The times of alarms and timers: up to the end of the year 9999.
+const TIMES: std::ops::RangeInclusive<i64> = 0..=253_402_300_799_999;
 
 /// Checks the name of a kind, a namespace, a method, a log or a map.
 pub fn check_name(field: &str, name: &str) -> Result<(), Error> {
@@ -118,8 +118,8 @@ pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
     if commit.version == 0 && matches!(commit.change, Change::Save { state: None, .. }) {
         return Err("state: a new object needs one".to_owned());
     }
-    if let Some(Some(at)) = commit.change.alarm() {
-        check_time("alarm", at)?;
+    if commit.change.alarm().flatten().is_some_and(|at| !TIMES.contains(&at)) {
+        return Err("alarm: expected a time in the years 1970 to 9999".to_owned());
     }
 
     if commit.erases && commit.version_after() > 0 {
@@ -147,7 +147,9 @@ fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     if effects.sends.iter().any(|send| task_of(&send.method).is_some() && send.to != commit.id) {
         return Err("task: a turn can start one only on its own object".to_owned());
     }
-    effects.sends.iter().try_for_each(|send| check_time("at", send.due))?;
+    if effects.sends.iter().any(|send| !TIMES.contains(&send.due)) {
+        return Err("at: expected a time in the years 1970 to 9999".to_owned());
+    }
 
     let mut values = effects.entries.iter().flat_map(|it| it.changes.values().flatten());
     values.try_for_each(|value| check_json("entry", value, MAX_VALUE_BYTES))?;
@@ -155,9 +157,9 @@ fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
 }
 
 /// Checks the time of an alarm or a timer.
-pub(crate) fn check_time(field: &str, unix_ms: i64) -> Result<(), String> {
-    if !(0..=LATEST_MS).contains(&unix_ms) {
-        return Err(format!("{field}: expected a time in the years 1970 to 9999"));
+pub(crate) fn check_time(field: &str, unix_ms: i64) -> Result<(), Error> {
+    if !TIMES.contains(&unix_ms) {
+        return Err(Error::InvalidField(format!("{field}: expected a time in the years 1970 to 9999")));
     }
     Ok(())
 }

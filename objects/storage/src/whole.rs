@@ -27,7 +27,7 @@ pub fn check_head(head: &Head) -> Result<(), Error> {
     }
     .map_err(Error::InvalidState)?;
     if let Some(at) = head.alarm {
-        limits::check_time("alarm", at).map_err(Error::InvalidField)?;
+        limits::check_time("alarm", at)?;
     }
     check_logs(&head.logs)
 }
@@ -61,7 +61,7 @@ pub fn check_entry(entry: &Entry) -> Result<(), Error> {
 /// Checks a timer or a task of `sender`.
 pub fn check_timer(sender: &ObjectId, timer: &Timer) -> Result<(), Error> {
     outgoing(timer).check()?;
-    limits::check_time("at", timer.at).map_err(Error::InvalidField)?;
+    limits::check_time("at", timer.at)?;
     if timer.is_task && (timer.to_kind != sender.kind || timer.to_key != sender.key) {
         return Err(Error::InvalidField("task: it can belong only to its own object".to_owned()));
     }

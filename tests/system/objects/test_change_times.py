@@ -6,7 +6,7 @@ import pytest
 
 from system.objects.cluster import Cluster, note, now_ms
 from system.objects.test_operators import USAGE, objects, report
-from system.objects.transfer import time_text
+from testbed.transfers import time_text
 from testbed.waiting import wait_for
 
 pytestmark = pytest.mark.only("python")

@@ -8,8 +8,9 @@ import pytest
 
 from system.objects.cluster import HOUR_MS, Cluster, note, now_ms, start, tell, timer
 from system.objects.test_operators import FAILED, USAGE
-from system.objects.transfer import counts, export, import_lines, logged, room, time_text, transfer
+from system.objects.transfer import export, import_lines, logged, room, transfer
 from testbed.commands import output
+from testbed.transfers import counts, time_text
 
 pytestmark = pytest.mark.only("python")
 

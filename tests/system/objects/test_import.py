@@ -7,21 +7,10 @@ import pytest
 from system.objects.cluster import HOUR_MS, MIB, Cluster, Row, note, now_ms, timer
 from system.objects.tables import assign, boot_with_tables, emails
 from system.objects.test_operators import FAILED, FINE, USAGE, begin
-from system.objects.transfer import (
-    agree,
-    await_question,
-    counts,
-    export,
-    import_lines,
-    logged,
-    room,
-    save,
-    text_of,
-    time_text,
-    transfer,
-)
+from system.objects.transfer import export, import_lines, logged, room, save, transfer
 from testbed.commands import attempt, output
 from testbed.paths import BIN
+from testbed.transfers import agree, await_question, counts, text_of, time_text
 from testbed.waiting import wait_for
 
 in_python = pytest.mark.only("python")

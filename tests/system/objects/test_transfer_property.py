@@ -11,10 +11,11 @@ import pytest
 from system.objects.cluster import HOUR_MS, Cluster, Step, note, now_ms, timer
 from system.objects.conftest import NewCluster
 from system.objects.test_operators import FINE, begin
-from system.objects.transfer import contents, counts, transfer
+from system.objects.transfer import transfer
 from testbed.calls import answer
 from testbed.commands import output, run
 from testbed.stores.partitions import DISTRIBUTE
+from testbed.transfers import contents, counts
 from testbed.waiting import wait_for
 
 SEEDS = [int(it) for it in os.environ.get("TRANSFER_SEEDS", "1").split()]

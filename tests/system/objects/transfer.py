@@ -3,24 +3,13 @@
 import json
 import subprocess
 from collections.abc import Iterable
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from system.objects.cluster import Cluster
 from system.objects.test_operators import command
 from testbed.commands import attempt, output
-from testbed.processes import Child
-from testbed.stores.sql import Postgres, Sqlite
-from testbed.waiting import PATIENCE, wait_for
-
-QUESTION = "Type yes to go on"
-
-Line = dict[str, Any]
-
-
-def time_text(ms: int) -> str:
-    return datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+from testbed.transfers import Line, text_of
+from testbed.waiting import PATIENCE
 
 
 def room(key: str, n: int = 1, **fields: object) -> Line:
@@ -29,10 +18,6 @@ def room(key: str, n: int = 1, **fields: object) -> Line:
 
 def logged(key: str, number: int, value: object) -> Line:
     return {"kind": "room", "key": key, "log": "log", "number": number, "value": value}
-
-
-def text_of(lines: Iterable[Line]) -> str:
-    return "".join(json.dumps(line) + "\n" for line in lines)
 
 
 def save(cluster: Cluster, content: str | bytes) -> Path:
@@ -51,40 +36,3 @@ def import_lines(cluster: Cluster, lines: Iterable[Line], *flags: str) -> subpro
 
 def export(cluster: Cluster, *flags: object) -> list[Line]:
     return [json.loads(line) for line in output(transfer(cluster, "export", "-", *flags)).split("\n")[:-1]]
-
-
-def counts(ended: subprocess.CompletedProcess[str]) -> dict[str, int]:
-    """Those counts of a command with `--json` that are not 0."""
-    assert ended.stdout, ended.stderr
-    return {name: count for name, count in json.loads(ended.stdout).items() if type(count) is int and count}
-
-
-def await_question(operator: Child) -> str:
-    """Returns the preview."""
-    wait_for("the question", lambda: QUESTION in operator.log.read_text() or operator.must_run())
-    return operator.log.read_text()
-
-
-def agree(operator: Child) -> int:
-    """Returns the exit code."""
-    operator.popen.stdin.write(b"yes\n")
-    operator.popen.stdin.flush()
-    return operator.exit_code()
-
-
-def contents(database: Postgres | Sqlite) -> dict[tuple[str, str], dict[str, Any]]:
-    """Every object as one statement of SQL sees it, with its values as text. Tasks count as timers."""
-    as_text = "CAST({} AS TEXT)".format
-    as_hex = "encode(bytes, 'hex')" if isinstance(database, Postgres) else "lower(hex(bytes))"
-    rows = database.sql(
-        f"SELECT kind, key, 'row', coalesce({as_text('state')}, {as_hex}), {as_text(database.as_ms('alarm_at'))}, NULL, NULL "
-        f"FROM objects UNION ALL SELECT kind, key, 'entries', name, {as_text('number')}, entry_key, {as_text('value')} "
-        "FROM entries WHERE name NOT LIKE '#%' "
-        f"UNION ALL SELECT l.kind, l.key, 'timers', to_kind || ' ' || to_key || ' ' || method, name, {as_text('args')}, "
-        f"{as_text(database.as_ms('due_at'))} FROM messages m JOIN lives l ON l.life = m.life"
-    )
-
-    objects: dict[tuple[str, str], dict[str, Any]] = {}
-    for kind, key, part, *columns in sorted(rows, key=repr):
-        objects.setdefault((kind, key), {}).setdefault(part, []).append(tuple(columns))
-    return objects

@@ -4,15 +4,14 @@ import contextlib
 import itertools
 import json
 import re
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from xxhash import xxh3_64_intdigest
 
 from testbed.clusters.units import SHARDS, LocalUnits
 from testbed.paths import PYTHON
+from testbed.repeating import repeating
 from testbed.stores.postgres import postgres_url
 from testbed.stores.sql import Postgres
 from testbed.waiting import wait_for
@@ -92,22 +91,3 @@ class Shop(LocalUnits):
     def kill_and_restart(self, name):
         self.kill_with_children(unit := self.units[name])
         self.await_start(self.up(name, *SERVICE, **unit.variables))
-
-
-@contextlib.contextmanager
-def repeating(*actions, pause=0.1):
-    """Each action has a thread during the block. None may fail."""
-    done = threading.Event()
-
-    def repeat(action):
-        while not done.wait(pause):
-            action()
-
-    with ThreadPoolExecutor(len(actions)) as threads:
-        loops = [threads.submit(repeat, it) for it in actions]
-        try:
-            yield
-        finally:
-            done.set()
-        for loop in loops:
-            loop.result()

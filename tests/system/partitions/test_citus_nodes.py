@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from system.partitions.bank_units import repeating
 from testbed.calls import call
 from testbed.commands import run
 from testbed.paths import ROOT
 from testbed.processes import frozen
+from testbed.repeating import repeating
 from testbed.stores.partitions import distribute, kill_conversion
 from testbed.stores.postgres import PROGRAMS, postgres_url
 from testbed.waiting import PATIENCE, wait_for

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import time
 from collections import Counter
 from pathlib import Path
 
@@ -10,17 +11,16 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from system.objects.cluster import now_ms
-from system.objects.transfer import agree, await_question, contents, counts, text_of, time_text
-from system.partitions.bank_units import repeating
 from system.up.conftest import on_new_database
 from testbed.calls import call
 from testbed.commands import output, run
 from testbed.marks import slow
 from testbed.paths import BIN, PYTHON, ROOT
 from testbed.processes import Child
+from testbed.repeating import repeating
 from testbed.stores.postgres import PROGRAMS, postgres_url
 from testbed.stores.sql import Postgres
+from testbed.transfers import agree, await_question, contents, counts, text_of, time_text
 from testbed.waiting import PATIENCE, wait_for
 from testbed.workloads.live_rooms import application
 
@@ -29,6 +29,10 @@ DAMAGED = 30
 # One command has a time limit, which a busy machine must keep too.
 IMPORTED_AT_ONCE = 2000
 BUSY = [f"busy-{number}" for number in range(8)]
+
+
+def now_ms():
+    return time.time_ns() // 1_000_000
 
 
 def import_lines(units, lines, *flags):

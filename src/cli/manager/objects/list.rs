@@ -68,17 +68,23 @@ impl PeriodArgs {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum BadTime {
+    #[error("expected a time such as 2027-01-31T09:00:00Z, or \"2027-01-31 10:00:00\" in local time")]
+    Malformed,
+    #[error("the clocks changed at this time; add its zone")]
+    Ambiguous,
+}
+
 /// Parses a time as RFC 3339 has it, or as `psql` or this command prints it. Returns Unix milliseconds.
-fn time(text: &str) -> Result<i64, String> {
+fn time(text: &str) -> Result<i64, BadTime> {
     let text = typed::trimmed(text).replacen('T', " ", 1);
     if let Ok(time) = DateTime::parse_from_str(&text, "%F %T%.f%#z") {
         return Ok(time.timestamp_millis());
     }
 
-    let local = NaiveDateTime::parse_from_str(&text, "%F %T%.f");
-    let local =
-        local.map_err(|_| "expected a time such as 2027-01-31T09:00:00Z, or \"2027-01-31 10:00:00\" in local time")?;
-    let time = local.and_local_timezone(Local).single().ok_or("the clocks changed at this time; add its zone")?;
+    let local = NaiveDateTime::parse_from_str(&text, "%F %T%.f").map_err(|_| BadTime::Malformed)?;
+    let time = local.and_local_timezone(Local).single().ok_or(BadTime::Ambiguous)?;
     Ok(time.timestamp_millis())
 }
 

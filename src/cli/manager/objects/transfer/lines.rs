@@ -86,11 +86,32 @@ pub(super) fn write(id: &ObjectId, piece: &Piece) -> String {
     line.0 + "}\n"
 }
 
-/// The fields of a line that have not been taken yet. Each error names its field.
+/// Why a line cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadLine {
+    #[error("expected one whole JSON object on each line; it ends too early")]
+    CutOff,
+    #[error("expected one whole JSON object on each line; this is another JSON value")]
+    NoObject,
+    #[error("expected one whole JSON object on each line; see column {column}")]
+    Syntax { column: usize },
+    #[error("expected one of the fields state, bytes, log, map, timer and task")]
+    UnknownSort,
+    #[error("{0}: it is missing")]
+    Missing(&'static str),
+    #[error("{field}: expected {expected}")]
+    Wrong { field: &'static str, expected: &'static str },
+    #[error("bytes: it is not Base64: {0}")]
+    Base64(base64::DecodeError),
+    #[error("{0:?}: such a line has no such field")]
+    UnknownField(String),
+}
+
+/// The fields of a line that have not been taken yet.
 struct Fields<'a>(BTreeMap<String, &'a RawValue>);
 
-fn required<T>(field: &str, value: Option<T>) -> Result<T, String> {
-    value.ok_or_else(|| format!("{field}: it is missing"))
+fn required<T>(field: &'static str, value: Option<T>) -> Result<T, BadLine> {
+    value.ok_or(BadLine::Missing(field))
 }
 
 impl Fields<'_> {
@@ -100,26 +121,26 @@ impl Fields<'_> {
     }
 
     /// One of our own fields. `null` counts as missing, since that is what SQL makes of an empty column.
-    fn take<T: DeserializeOwned>(&mut self, field: &str, expected: &str) -> Result<Option<T>, String> {
+    fn take<T: DeserializeOwned>(&mut self, field: &'static str, expected: &'static str) -> Result<Option<T>, BadLine> {
         let Some(value) = self.0.remove(field) else { return Ok(None) };
-        serde_json::from_str(value.get()).map_err(|_| format!("{field}: expected {expected}"))
+        serde_json::from_str(value.get()).map_err(|_| BadLine::Wrong { field, expected })
     }
 
-    fn text(&mut self, field: &str) -> Result<Option<Arc<str>>, String> {
+    fn text(&mut self, field: &'static str) -> Result<Option<Arc<str>>, BadLine> {
         self.take(field, "a string")
     }
 
-    fn number<T: DeserializeOwned>(&mut self, field: &str) -> Result<Option<T>, String> {
+    fn number<T: DeserializeOwned>(&mut self, field: &'static str) -> Result<Option<T>, BadLine> {
         self.take(field, "a whole number that is not negative")
     }
 
-    fn time(&mut self, field: &str) -> Result<Option<i64>, String> {
+    fn time(&mut self, field: &'static str) -> Result<Option<i64>, BadLine> {
         let time =
             self.take::<DateTime<chrono::FixedOffset>>(field, "a time with its zone, as in 2027-01-31T09:00:00Z")?;
         Ok(time.map(|time| time.timestamp_millis()))
     }
 
-    fn head(&mut self, id: ObjectId, state: Encoded) -> Result<Piece, String> {
+    fn head(&mut self, id: ObjectId, state: Encoded) -> Result<Piece, BadLine> {
         Ok(Piece::Head(Head {
             id,
             version: self.number("version")?.unwrap_or(1),
@@ -131,12 +152,12 @@ impl Fields<'_> {
         }))
     }
 
-    fn entry(&mut self, name: Arc<str>, place: Place) -> Result<Piece, String> {
+    fn entry(&mut self, name: Arc<str>, place: Place) -> Result<Piece, BadLine> {
         let value = required("value", self.json("value"))?;
         Ok(Piece::Content(Content::Entry(Entry { name, place, value })))
     }
 
-    fn timer(&mut self, sender: &ObjectId, method: Arc<str>, is_task: bool) -> Result<Piece, String> {
+    fn timer(&mut self, sender: &ObjectId, method: Arc<str>, is_task: bool) -> Result<Piece, BadLine> {
         Ok(Piece::Content(Content::Timer(Timer {
             to_kind: self.text("to_kind")?.unwrap_or_else(|| Arc::clone(&sender.kind)),
             to_key: self.text("to_key")?.unwrap_or_else(|| Arc::clone(&sender.key)),
@@ -149,11 +170,11 @@ impl Fields<'_> {
         })))
     }
 
-    fn piece(&mut self, id: &ObjectId) -> Result<Piece, String> {
+    fn piece(&mut self, id: &ObjectId) -> Result<Piece, BadLine> {
         if let Some(json) = self.json("state") {
             self.head(id.clone(), Encoded::Json(json))
         } else if let Some(text) = self.text("bytes")? {
-            let bytes = BASE64_STANDARD.decode(&*text).map_err(|why| format!("bytes: it is not Base64: {why}"))?;
+            let bytes = BASE64_STANDARD.decode(&*text).map_err(BadLine::Base64)?;
             self.head(id.clone(), Encoded::Bytes(bytes.into()))
         } else if let Some(log) = self.text("log")? {
             let number = required("number", self.number("number")?)?;
@@ -166,22 +187,19 @@ impl Fields<'_> {
         } else if let Some(task) = self.text("task")? {
             self.timer(id, task, true)
         } else {
-            Err("expected one of the fields state, bytes, log, map, timer and task".to_owned())
+            Err(BadLine::UnknownSort)
         }
     }
 }
 
 /// Reads a line. Returns the object that it is about, and its piece.
-pub(super) fn read(line: &str) -> Result<(ObjectId, Piece), String> {
-    let fields = serde_json::from_str(line).map_err(|error| {
-        let fault = match error.classify() {
-            Category::Eof => "it ends too early".to_owned(),
-            Category::Data => "this is another JSON value".to_owned(),
-            Category::Syntax | Category::Io => format!("see column {}", error.column()),
-        };
-        format!("expected one whole JSON object on each line; {fault}")
-    });
-    let mut fields = Fields(fields?);
+pub(super) fn read(line: &str) -> Result<(ObjectId, Piece), BadLine> {
+    let malformed = |error: serde_json::Error| match error.classify() {
+        Category::Eof => BadLine::CutOff,
+        Category::Data => BadLine::NoObject,
+        Category::Syntax | Category::Io => BadLine::Syntax { column: error.column() },
+    };
+    let mut fields = Fields(serde_json::from_str(line).map_err(malformed)?);
 
     let kind = required("kind", fields.text("kind")?)?;
     let key = required("key", fields.text("key")?)?;
@@ -189,7 +207,7 @@ pub(super) fn read(line: &str) -> Result<(ObjectId, Piece), String> {
     let piece = fields.piece(&id)?;
 
     match fields.0.first_key_value() {
-        Some((field, _)) => Err(format!("{field:?}: such a line has no such field")),
+        Some((field, _)) => Err(BadLine::UnknownField(field.clone())),
         None => Ok((id, piece)),
     }
 }
