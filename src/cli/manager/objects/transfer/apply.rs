@@ -67,7 +67,10 @@ impl Target {
             };
 
             let is_unknown = matches!(error, Error::OutcomeUnknown(_));
-            let Some(pause) = pauses.next().filter(|_| is_unknown || is_unserved(&error)) else {
+            if !is_unknown && !is_unserved(&error) {
+                return Outcome::Failed(doubt.unwrap_or(error));
+            }
+            let Some(pause) = pauses.next() else {
                 return Outcome::Failed(doubt.unwrap_or(error));
             };
             if is_unknown {

@@ -135,9 +135,11 @@ pub(in crate::cli::manager) async fn run(args: ExportArgs, options: &ConfigOptio
     let selected = selection.check()?;
     let namespace = namespace.open(options).await?;
     let source = Source { inspector: &namespace.inspector, namespace: &namespace.name };
-    let unwritten = |error: io::Error| match error.kind() == io::ErrorKind::BrokenPipe {
-        true => Failure::reader_gone(),
-        false => Failure::new(Exit::Failed, format!("{}: {error}", file.display())),
+    let unwritten = |error: io::Error| {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Failure::reader_gone();
+        }
+        Failure::new(Exit::Failed, format!("{}: {error}", file.display()))
     };
 
     let is_standard = file == Path::new(STANDARD);
