@@ -238,7 +238,7 @@ impl Holder {
                 self.ask_for_higher_epoch(now, shard, held, recorded, out);
             }
             Event::Host(event) => self.on_host_event(now, event, out),
-            Event::StreamEnded => self.look_for_leader(now, out),
+            Event::StreamEnded => self.stream_ended(now, out),
             Event::RenewNow => self.call_at_once(now, out),
             Event::NewIdentity(life) => self.begin_life(now, life, out),
             Event::HostGone => self.host_gone(out),

@@ -56,8 +56,17 @@ impl Holder {
         Ok(PushAnswer { applied: verdict.is_ok(), claim: self.claim() })
     }
 
+    /// Looks for the leader after the stream of sets has ended.
+    pub(super) fn stream_ended(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        // The answer to a call in flight may be older than the stream's end, so it does not show who leads now.
+        if self.call.is_some() {
+            self.must_call_again = true;
+        }
+        self.look_for_leader(now, out);
+    }
+
     /// Schedules an early renewal, because its answer shows which manager leads.
-    pub(super) fn look_for_leader(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    fn look_for_leader(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let thirtieth = self.ttl.map_or(FOREIGN_PUSH_SPREAD, |ttl| ttl.as_duration() / 30);
         // A whole fleet may have lost its leader. With witnesses there is time to spread its calls.
         let spread = self.witnessed_lease().map_or(thirtieth, |lease| lease / 6);

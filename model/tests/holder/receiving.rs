@@ -443,6 +443,16 @@ fn a_foreign_push_spreads_the_renewals_over_a_thirtieth_of_a_short_lease() {
     assert!(waits.len() > 40 && waits.last() <= Some(&ms(100)), "{waits:?}");
 }
 
+#[test]
+fn a_stream_that_ends_during_a_renewal_brings_one_more_renewal_at_once() {
+    let mut bench = Bench::holding(&[(1, 7)]);
+    bench.fire(Purpose::Call);
+    assert_eq!(calls(&bench.step(Event::StreamEnded)), 0);
+
+    assert_eq!(calls(&bench.answer(Ok(grant(2, set(M1, 10, &[(1, 7)]))))), 1);
+    assert_eq!(calls(&bench.answer(Ok(grant(3, set(M1, 10, &[(1, 7)]))))), 0);
+}
+
 /// Case 47: an operator finds the word of a metric in the guide.
 #[test]
 fn why_shards_close_and_pushes_are_ignored_is_said_in_the_words_of_the_metrics_page() {
