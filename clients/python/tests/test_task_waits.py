@@ -67,8 +67,9 @@ async def j3_system_exit_in_a_thread_uses_a_try_and_ends_no_process():
 
 
 async def m15_threads_that_compute_begin_a_few_at_a_time(monkeypatch):
-    # On a busy machine they get little CPU time.
+    # On a busy machine they get little CPU time, and may not ask for the GIL at the moment at which its wait is measured.
     monkeypatch.setattr(threads, "BUSY_SHARE", 0)
+    monkeypatch.setattr(threads, "_time_gil_wait", lambda: threads.LONG_GIL_WAIT_S)
     begun, may_end = [], threading.Event()
 
     def work(task):
@@ -106,6 +107,20 @@ async def m15_threads_that_keep_computing_delay_the_next_start_only_for_a_bounde
             may_end.set()
         await test.deliver()
         assert ends == ["done"] * 4
+
+
+async def m15_a_thread_that_computes_shows_as_a_wait_for_the_gil():
+    may_end = threading.Event()
+
+    def compute():
+        while not may_end.is_set():
+            pass
+
+    threading.Thread(target=compute).start()
+    try:
+        await until(lambda: threads._time_gil_wait() >= sys.getswitchinterval())
+    finally:
+        may_end.set()
 
 
 def m15_a_short_wait_for_the_gil_delays_the_next_thread_only_briefly():
