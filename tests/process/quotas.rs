@@ -111,7 +111,10 @@ fn restarting_every_process_gives_no_fresh_burst() {
 /// how many the quota allowed after the kill.
 fn calls_served_after_the_leader_is_killed(quota: &str, amount: u64, at_least: usize) -> usize {
     let mut cluster = QuotaCluster::start_on_etcd(quota, amount);
-    assert_eq!(calls_served(&cluster, 4), 4);
+    // A crash also loses the tokens that are on their way to an executor or back. With one call at a time, that is one at most.
+    for _ in 0..4 {
+        assert_eq!(calls_served(&cluster, 1), 1);
+    }
 
     // These calls begin while nobody leads.
     cluster.manager.kill_leader();
