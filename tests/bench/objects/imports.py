@@ -84,6 +84,10 @@ def main() -> None:
     transfer(language, f"{10 * count} objects", counters(10 * count))
     transfer(language, f"one object with {10 * count} entries", long_log(10 * count))
 
+    # A short run meets only one phase of a shared machine, so take the median of several.
+    for _ in range(3):
+        transfer(language, f"{count} objects", counters(count))
+
 
 if __name__ == "__main__":
     main()
