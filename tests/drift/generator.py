@@ -310,7 +310,10 @@ class Generator:
     def _slow_database(self) -> None:
         with self._episode():
             self._add(database="slow")
+            # The commits of different keys end in any order, so the answer to a call would race with the room's events.
+            self._handlers.may_call = False
             self._meanwhile()
+            self._handlers.may_call = True
             self._add(database="well")
 
     def _absent_database(self) -> None:
@@ -320,12 +323,15 @@ class Generator:
             # Refused commits are repeated after random pauses, so the outage must not end near the limit of `retry`.
             outage_ms = self._dice.one_of(0, 3) * PACE_MS
             self._steps.append({"pass": LONG_OUTAGE_MS if "retry" in self._handlers.options else outage_ms})
+            self._add(database="well")
+            # The last of those pauses may be longer than one step.
+            self._steps.append({"pass": PACE_MS})
         else:
             self._outlast_save_delay()
             self._add(database="away")
             key = self._key()
             self._add(open=key, do=self._turns.script(Place(key, may_wait=True, has_caller=True)))
-        self._add(database="well")
+            self._add(database="well")
 
     def _outlast_save_delay(self) -> None:
         """A save that begins in an outage keeps its turn for all of `retry`. No step may wait as long as the default."""

@@ -23,6 +23,7 @@ LIBRARY_ERRORS = (
 class Handlers:
     def __init__(self, dice: Dice) -> None:
         self._dice = dice
+        self.may_call = True
         self.options = self._options() if dice.has(Feature.LIVE) else {}
 
     @property
@@ -51,7 +52,7 @@ class Handlers:
         if has_connection and dice.chance(0.08):
             script.insert(dice.randint(0, len(script)), ["close", dice.one_of(1000, 4000)])
         # The call comes first, so that it does not race with a save.
-        if has_connection and dice.chance(0.2, Feature.MESSAGES):
+        if has_connection and dice.chance(0.2, Feature.MESSAGES) and self.may_call:
             called: Script = [["reject", "NO"]] if dice.chance(0.3, Feature.ERRORS) else [["note", "called"]]
             script.insert(0, dice.one_of(["call", "x", called], ["call_existing", "x"]))
         if dice.chance(0.2, Feature.ERRORS):
