@@ -3,7 +3,7 @@
 //! The application numbers its requests in `line`, and a reply names that number in `to`. The requests for objects are
 //! in `objects::protocol`.
 
-use leasehold_objects_calls::{Appended, State, StopReason, is_too_large_outcome};
+use leasehold_objects_calls::{Appended, CallId, State, StopReason, is_too_large_outcome};
 use leasehold_objects_storage::entries::{Listing, Logs};
 use leasehold_objects_storage::error::Facts;
 use leasehold_objects_storage::strikes::KeyWork;
@@ -30,6 +30,7 @@ pub(crate) const FEATURES: &[&str] = &[
     "outputs",
     "figures",
     "tables",
+    "local_calls",
 ];
 /// The most bytes in one line, without its newline. A claim of 65,536 shards takes about half of that.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
@@ -361,6 +362,11 @@ pub(crate) enum Reply {
     },
     Withdraw {
         run: u64,
+    },
+    /// The commit of the local `call` has an unknown outcome. The call may be repeated under `id`.
+    Unsettled {
+        call: i64,
+        id: CallId,
     },
     DropCache {
         drop: u64,

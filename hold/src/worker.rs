@@ -58,6 +58,7 @@ pub(crate) async fn serve(greeted: Greeted) {
             | Request::Peeked(..)
             | Request::Tables(..)
             | Request::Derived(..)
+            | Request::Called(..)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });
 

@@ -11,7 +11,7 @@ use crate::turn::Changes;
 use crate::watch::SharedState;
 use crate::{Error, State, error, lock};
 use leasehold_actors::extension::LeaseExt;
-use leasehold_objects_calls::{Calls, LongTurn, Operated, RunningTurn};
+use leasehold_objects_calls::{Calls, LongTurn, Operated, RunId, RunningTurn};
 use leasehold_objects_storage::entries::{self, Listing, Range};
 use leasehold_objects_storage::{Change, Commit, ObjectId, Row, Storage};
 use leasehold_shards::Lease;
@@ -356,6 +356,7 @@ impl Object {
 
         let commit = Commit::new(self.id.clone(), row.version, changes.change);
         let commit = Commit { result, base: row.stamp, erases: changes.is_erased, ..commit };
+        let runs = runs.into_iter().map(|(number, outcome)| (RunId::Open(number), outcome)).collect();
         let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs, request_line.as_deref())?;
         Ok(Prepared { commit: Some(commit), is_alarm_set, news })
     }

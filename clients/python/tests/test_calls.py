@@ -210,7 +210,7 @@ async def m3_a_hand_over_waits_for_the_running_method_and_passes_the_waiting_cal
         waiting = await started(all_of(note.call("a", 1), note.call("a", 2)))
         moving = await shop.begin_move()
         await idle()
-        assert ([line["code"] for line in shop.sent("ran")], moving.done()) == (["NOT_MINE"] * 2, False)
+        assert ([line["tried"]["code"] for line in shop.sent("call")], moving.done()) == (["NOT_MINE"] * 2, False)
         release()
         assert ((await moving).handed_over, await slow, begun) == (True, None, [])
         await shop.test.assign(0)
@@ -292,7 +292,7 @@ async def m5_an_unknown_commit_is_unknown_for_all_that_built_on_it():
         shop.test.fail_next_commit(stored=False)
         # The two calls are repeated in any order.
         assert await all_of(note.call("a", "x"), run(lambda room: room.state)) in ([1, ["x"]], [1, []])
-        assert [line.get("code") for line in shop.sent("ran")] == ["OUTCOME_UNKNOWN"] * 2
+        assert [line["tried"]["code"] for line in shop.sent("call")] == ["OUTCOME_UNKNOWN"] * 2
 
 
 async def m5_a_state_that_cannot_be_stored_fails_only_its_own_call():

@@ -67,12 +67,12 @@ async def c10_an_alarms_block_is_not_refused_and_its_call_is_background(monkeypa
         hold(test, "clock", "open")
 
         requests = test.shards._objects.requests
-        lines, exchange = [], requests.exchange
-        monkeypatch.setattr(requests, "exchange", lambda line: lines.append(line) or exchange(line))
+        lines, call = [], requests.call
+        monkeypatch.setattr(requests, "call", lambda line: lines.append(line) or call(line))
         await tick.call("a")
         await test.advance(10)
         assert await clocks.read("a") == 21
-        assert [line.get("background") for line in lines if line["type"] == "call"] == [None, True]
+        assert [line.get("background") for line in lines] == [None, True]
 
 
 @pytest.mark.parametrize("options", [{}, {"hold_keys": False}])

@@ -13,8 +13,11 @@ export const COMMITTED = { type: "committed", version: 5 };
 export const failure = (code: string) => ({ type: "error", code, message: "as scripted" });
 export const result = (value: unknown): string => JSON.stringify({ result: value });
 
-/** @param report A type of line that the test expects, and that is otherwise ignored. */
-export async function scripted(t: TestContext, report?: "figures" | "long_turns") {
+/**
+ * @param report A type of line that the test expects, and that is otherwise ignored.
+ * @param features Those of the holder.
+ */
+export async function scripted(t: TestContext, report?: "figures" | "long_turns", features: string[] = []) {
   const kind = new Kind("counter", { initial: () => 0 });
   const add = kind.method("add", { result: z.number() }, (turn, amount: number) => {
     turn.state += amount;
@@ -25,6 +28,7 @@ export async function scripted(t: TestContext, report?: "figures" | "long_turns"
   kind.method("peek", (turn) => turn.state);
   kind.method("peekLater", async (turn) => turn.state);
   const holder = await new ScriptedHolder().listen(t);
+  holder.greeting.features = features;
   if (report) holder.ignored.delete(report);
   const { logger, logs } = recorder();
   const options = { store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger, kinds: [kind] };

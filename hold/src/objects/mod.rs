@@ -3,6 +3,7 @@
 //! This work has a thread and a connection of its own, so that neither a slow store nor a large state delays a claim.
 
 mod drops;
+mod ends;
 mod order;
 pub(crate) mod protocol;
 mod runs;

@@ -1,10 +1,11 @@
 //! Parses the application's lines on the connection for objects. docs/reference/holder.md describes each field.
 
+use super::ends::{self, Completed, CompletedFields, TriedFields};
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_objects_calls::{
     Call as MethodCall, Declaration, Derived, Figures, Follow, InstanceChange, LongTurn, Operated, OutputRead, Query,
-    StepEnds, TaskDefinition, WhichTask,
+    StepEnds, TaskDefinition, Tried, WhichTask,
 };
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
 use leasehold_objects_storage::tables::Violation;
@@ -58,6 +59,8 @@ pub(crate) enum Request {
     },
     /// How the run with this number has ended, and when its method began.
     Ran(u64, Option<Instant>, Result<Arc<str>, Error>),
+    /// A local call has ended without a commit, and needs no answer.
+    Called(ObjectId, Box<Tried>),
     /// The state for the `peek` with this number.
     Peeked(u64, Option<Encoded>),
     /// The tables of a kind.
@@ -138,15 +141,6 @@ struct ChangedEntries {
     changes: ChangeList,
 }
 
-/// A run whose outcome a commit stores.
-#[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Completed {
-    pub run: u64,
-    pub outcome: Arc<str>,
-    #[serde(default, rename = "elapsed_us", deserialize_with = "microseconds_ago")]
-    pub began: Option<Instant>,
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Type {
@@ -164,6 +158,7 @@ enum Type {
     Abandon,
     Serve,
     Ran,
+    Called,
     Peeked,
     Tables,
     Derived,
@@ -216,7 +211,8 @@ struct Fields {
     entries: Option<Vec<ChangedEntries>>,
     sends: Option<Vec<Outgoing>>,
     cancels: Option<Vec<Arc<str>>>,
-    runs: Option<Vec<Completed>>,
+    runs: Option<Vec<CompletedFields>>,
+    tried: Option<Box<TriedFields>>,
     rows: Option<Vec<RowStep>>,
     tables: Option<Vec<Declaration>>,
     results: Option<Vec<Derived>>,
@@ -282,12 +278,22 @@ fn present<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Option<i64>>, D
 
 /// Reads an instant that is given as "so many microseconds ago". The application cannot send an absolute time, because
 /// it has another clock.
-fn microseconds_ago<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Instant>, D::Error> {
+pub(super) fn microseconds_ago<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Instant>, D::Error> {
     Ok(Option::deserialize(value)?.and_then(|age| Instant::now().checked_sub(Duration::from_micros(age))))
 }
 
-fn required<T>(field: &str, value: Option<T>) -> Result<T, String> {
-    value.ok_or_else(|| format!("{field}: it is missing"))
+/// The name of a field that a line lacks.
+#[derive(Clone, Copy)]
+pub(super) struct Missing(&'static str);
+
+impl From<Missing> for String {
+    fn from(Missing(field): Missing) -> Self {
+        format!("{field}: it is missing")
+    }
+}
+
+pub(super) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, Missing> {
+    value.ok_or(Missing(field))
 }
 
 /// Parses a line, and also returns its number if it has one. With a number, an error fails only that request.
@@ -305,7 +311,7 @@ impl Fields {
         let id = required("key", self.key.clone()).map(|key| ObjectId { kind: self.kind.clone(), key });
         let line = required("line", self.line);
         let epoch = required("epoch", self.epoch);
-        let timeout = line.clone().and(required("timeout_ms", self.timeout_ms)).map(Duration::from_millis);
+        let timeout = line.and(required("timeout_ms", self.timeout_ms)).map(Duration::from_millis);
         let is_document = self.document;
         let ask = move |ask| Ok(Request::Ask(ask, self.attempt));
 
@@ -330,6 +336,10 @@ impl Fields {
                 return Ok(Request::Serve { proof, body });
             }
             Type::Ran => return Ok(Request::Ran(required("run", self.run)?, self.began, self.ended()?)),
+            Type::Called => {
+                let tried = required("tried", self.tried)?.tried(required("method", self.method)?, timeout?)?;
+                return Ok(Request::Called(id?, tried));
+            }
             Type::Keys => return ask(self.keys(timeout?)?),
             Type::Task => return Ok(Request::Task(self.task()?)),
             Type::AttemptCall => {
@@ -373,7 +383,8 @@ impl Fields {
             },
             Type::Commit => {
                 let draft = Box::new(self.draft().map_err(|why| why.to_string())?);
-                let runs = self.runs.take().unwrap_or_default();
+                let runs = self.runs.take().into_iter().flatten().map(CompletedFields::completed);
+                let runs = runs.collect::<Result<_, _>>()?;
                 let request_line = self.request_line.take();
                 Call::Commit { commit: self.commit(id.clone()?)?, draft, runs, request_line }
             }
@@ -385,15 +396,18 @@ impl Fields {
     }
 
     fn call(self, to: ObjectId, timeout: Duration) -> Result<Ask, String> {
+        let method = required("method", self.method)?;
+        let tried = self.tried.map(|it| it.tried(Arc::clone(&method), timeout)).transpose()?;
         Ok(Ask::Call(MethodCall {
             to,
-            method: required("method", self.method)?,
+            method,
             args: required("args", self.args)?,
             idempotency_key: self.idempotency_key,
             timeout,
             holds: self.holds.unwrap_or(false),
             is_background: self.background.unwrap_or(false),
             trace: self.trace,
+            tried,
         }))
     }
 
@@ -410,14 +424,8 @@ impl Fields {
         ErrorReport::new(self.error.as_deref().unwrap_or_default(), &self.causes, self.traceback.as_deref())
     }
 
-    /// The outcome of a run or an attempt, or the error that has kept it from having one. The outer error means that
-    /// the line itself is malformed.
-    fn ended(self) -> Result<Result<Arc<str>, Error>, String> {
-        Ok(match (self.outcome, self.violation) {
-            (Some(outcome), _) => Ok(outcome),
-            (None, Some(violation)) => Err(Error::ConstraintViolated(*violation)),
-            (None, None) => Err(Error::from_code(&required("outcome", self.code)?, self.message.unwrap_or_default())),
-        })
+    fn ended(self) -> Result<Result<Arc<str>, Error>, Missing> {
+        ends::ended(self.outcome, self.violation, self.code, self.message)
     }
 
     fn keys(self, timeout: Duration) -> Result<Ask, String> {

@@ -5,6 +5,7 @@
 //! are stopped.
 
 use super::drops::{CacheDrop, SpeakingTime};
+use super::ends::Completed;
 use super::order::Order;
 use super::protocol::{self, Ask, Call, MAX_LINE, Request};
 use super::runs::{Lines, Takes};
@@ -266,6 +267,10 @@ impl Server {
                 self.calls.ran_since(began, run, ended);
                 Ok(())
             }
+            Request::Called(object, tried) => {
+                self.calls.count_local(&object, &tried.run, tried.ended.as_deref());
+                Ok(())
+            }
             Request::Peeked(run, state) => {
                 self.calls.peeked(run, state);
                 Ok(())
@@ -368,28 +373,26 @@ impl Server {
         let not_held = || Error::TurnCancelled(format!("this holder does not have shard {shard} at epoch {epoch}"));
         let lease = self.shards.lease(shard).filter(|lease| lease.epoch() == epoch).ok_or_else(not_held)?;
 
-        let ending_runs = if self.takes.ends_at_commit
-            && let Call::Commit { runs, .. } = &call
-        {
-            runs.clone()
-        } else {
-            Vec::new()
-        };
+        let completed = if let Call::Commit { runs, .. } = &call { runs.clone() } else { Vec::new() };
+        let ends_runs = self.takes.ends_at_commit;
         let calls = Arc::clone(&self.calls);
         let answer = self.answer(lease, to, id.clone(), call)?;
         let replies = self.replies();
 
-        self.order.run(id, async move {
-            let reply = answer.await.unwrap_or_else(|error| refusal(to, &error));
-            let is_committed = matches!(reply, Reply::Committed { .. });
+        self.order.run(id.clone(), async move {
+            let answer = answer.await;
+            if matches!(answer, Err(Error::OutcomeUnknown(_))) {
+                for run in &completed {
+                    run.tell_id(replies.as_ref());
+                }
+            }
+
+            let has_succeeded = answer.is_ok();
             // If the reply is lost, the application treats the commit's outcome as unknown.
-            let is_sent = send(replies.as_ref(), reply);
-            if is_sent && is_committed {
-                // End the runs now, without waiting for their `ran` lines. That is safe, because the answers to their
-                // callers are queued on this connection behind the reply. So the application's cache has the commit
-                // before any caller learns of it.
-                for completed in ending_runs {
-                    calls.ran_since(completed.began, completed.run, Ok(completed.outcome));
+            let is_sent = send(replies.as_ref(), answer.unwrap_or_else(|error| refusal(to, &error)));
+            if is_sent && has_succeeded {
+                for run in completed {
+                    run.end(&calls, &id, ends_runs);
                 }
             }
         });
@@ -436,7 +439,7 @@ impl Server {
                 async move { Ok(protocol::operated(to, calls.operate(run, &lease, &id, deadline).await?)) }.boxed()
             }
             Call::Commit { commit, draft, runs, request_line } => {
-                let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();
+                let runs = runs.iter().map(Completed::stored).collect();
                 let commit = self.calls.prepare(commit, *draft, runs, request_line.as_deref())?;
                 let calls = Arc::clone(&self.calls);
                 async move {

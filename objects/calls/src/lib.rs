@@ -25,6 +25,7 @@
 mod client;
 mod fingerprint;
 mod import;
+mod local;
 mod metrics;
 mod outbox;
 mod outcome;
@@ -38,13 +39,14 @@ mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
 pub use import::{Expected, Upload};
+pub use local::{CallId, LocalRun, Tried};
 pub use metrics::{
     BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
     MethodStatistics, Room, RoomSelection, Sort, StepEnds, StepError, Subject,
 };
 pub use outcome::{CONSTRAINT_CODE, DELETED_CODE, NOT_FOUND_CODE, Outcome, is_too_large_outcome, violation_in};
 pub use owner::{
-    Derivation, LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Operated, Run, Runner, Successor,
+    Derivation, LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Operated, Run, RunId, Runner, Successor,
     WOULD_MIGRATE_METHOD,
 };
 pub use plain_text::plain_text_check;
@@ -160,6 +162,12 @@ impl Calls {
         self.owner.runs.end(number, ended, began);
     }
 
+    /// Counts a call that the application has queued by itself, and that has `ended` with its first attempt.
+    pub fn count_local(&self, object: &ObjectId, run: &LocalRun, ended: Result<&str, &Error>) {
+        self.owner.count_local_run(object, run, ended);
+        self.client.count_call(run.called, ended.err());
+    }
+
     /// The [stopwatch](Run::stopwatch) of a run that is open.
     #[must_use]
     pub fn stopwatch_of_run(&self, number: u64) -> Option<Stopwatch> {
@@ -191,7 +199,7 @@ impl Calls {
 
     /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes.
     ///
-    /// `runs` pairs the number of a run with an outcome. If a number occurs again, the further outcomes belong to that
+    /// `runs` pairs a run with an outcome. If a number occurs again, the further outcomes belong to that
     /// run's [successors](Run::successors). `request_line` is stored with the commit's result, for
     /// [`result`](Self::result).
     ///
@@ -201,7 +209,7 @@ impl Calls {
         &self,
         mut commit: Commit,
         mut draft: Draft,
-        runs: Vec<(u64, Arc<str>)>,
+        runs: Vec<(RunId, Arc<str>)>,
         request_line: Option<&str>,
     ) -> Result<Commit, Error> {
         let fingerprint =

@@ -6,6 +6,7 @@
 //! receiver.
 
 use crate::import::{Import, Part};
+use crate::local::CallId;
 use crate::{
     EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Room, RoomSelection, RowsVerdict, Sort, Subject,
 };
@@ -32,6 +33,9 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 24 << 20;
 pub(crate) const MAX_BUNDLED: usize = 64;
 /// How far the clocks of a caller, an owner and the database may differ.
 pub(crate) const CLOCK_MARGIN: Duration = Duration::from_secs(300);
+/// The owner is given a deadline that is up to this much earlier than the caller's. Its refusal of a call that is still
+/// queued then arrives in time, and the caller knows that the call has not run.
+pub(crate) const LONGEST_MARGIN: Duration = Duration::from_millis(250);
 /// The longest that an owner delays its answer to a query that waits for a change.
 pub(crate) const LONG_POLL: Duration = Duration::from_secs(20);
 
@@ -418,12 +422,12 @@ impl Query {
 impl Request {
     /// A request with a new id, whose attempts may take `timeout` in all.
     pub fn new(ObjectId { kind, key }: ObjectId, wants: Wants, timeout: Duration) -> Self {
-        let id = format!("{:032x}", rand::random::<u128>());
+        let CallId { random, expires } = CallId::new(timeout);
         let deadline = SystemTime::now() + timeout;
 
         Self {
-            id: id.into(),
-            expires: unix_ms(deadline + CLOCK_MARGIN),
+            id: random,
+            expires,
             within_ms: 0,
             begin_by: matches!(wants, Wants::Call { .. }).then(|| unix_ms(deadline)),
             kind,

@@ -91,8 +91,17 @@ impl<R> Call<R> {
         // admitted even if the receiver's shard is being handed over.
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::holds_shard());
         let is_background = hangs::is_in_background();
-        let call =
-            calls::Call { to, method, args, idempotency_key, timeout, holds, is_background, trace: trace::current() };
+        let call = calls::Call {
+            to,
+            method,
+            args,
+            idempotency_key,
+            timeout,
+            holds,
+            is_background,
+            trace: trace::current(),
+            tried: None,
+        };
         client.calls.call(call).await
     }
 }

@@ -18,6 +18,7 @@ const NOTICES = new Set<Outgoing["type"]>([
   "alarm_done",
   "cache_dropped",
   "ran",
+  "called",
   "peeked",
   "abandon",
   "long_turns",

@@ -17,6 +17,7 @@ import { Alarms } from "./owner/alarms.js";
 import type { Cache } from "./owner/cache.js";
 import { type ObjectsSetup, OwnerContext } from "./owner/context.js";
 import { LocalKind } from "./owner/local.js";
+import { LocalCalls } from "./owner/local-calls.js";
 import { LongTurns } from "./owner/long-turns.js";
 import type { Metrics } from "./owner/metrics.js";
 import { onPeek } from "./owner/peeks.js";
@@ -34,6 +35,7 @@ export class ObjectsLayer implements Endpoint {
   readonly metrics: Metrics;
   readonly scheduler: Scheduler;
   readonly stopwatches: Stopwatches;
+  readonly localCalls: LocalCalls;
   /** Whether a `Kind` is bound, through which the service may call methods. */
   makesCalls = false;
   readonly #context: OwnerContext;
@@ -59,10 +61,11 @@ export class ObjectsLayer implements Endpoint {
     this.#onDeclared = onDeclared;
     this.#alarms = new Alarms(context);
     this.#runs = new RunIntake(context);
+    this.localCalls = new LocalCalls(context, this.#runs);
     this.#tasks = new Tasks(context);
     this.#tables = new Tables(context);
     this.#longTurns = new LongTurns(context);
-    this.#caller = new Caller(context.store, context.pacer);
+    this.#caller = new Caller(context.store, context.pacer, this.localCalls);
   }
 
   declare<T>(kind: string, options: KindOptions<T>): LocalKind<T> {
@@ -106,6 +109,7 @@ export class ObjectsLayer implements Endpoint {
 
   checkGreeting(greeting: Hello): void {
     this.#tables.checkGreeting(greeting);
+    this.localCalls.areTaken = () => greeting.features?.includes("local_calls") ?? false;
   }
 
   connect(write: Write, { isTestkit = false } = {}): void {
@@ -116,6 +120,7 @@ export class ObjectsLayer implements Endpoint {
     this.#tables.onConnected();
     this.#alarms.onConnected();
     this.#tasks.onConnected();
+    this.localCalls.onConnected();
 
     // The testkit shows no reports, and a test with fake timers should not find these running.
     if (isTestkit) return;
@@ -170,6 +175,9 @@ export class ObjectsLayer implements Endpoint {
         break;
       case "withdraw":
         this.#runs.onWithdraw(line.run);
+        break;
+      case "unsettled":
+        this.localCalls.onUnsettled(line);
         break;
       case "attempt":
         this.#tasks.onAttempt(line);

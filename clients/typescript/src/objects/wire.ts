@@ -105,7 +105,33 @@ export interface Change extends WireState {
   cancels?: string[];
   outputs?: NewOutput[];
   rows?: RowsStep[];
-  runs?: { run: number; outcome: string; elapsed_us?: number }[];
+  runs?: Completed[];
+}
+
+/** A run whose outcome a commit stores. */
+export type Completed = { run: number; outcome: string; elapsed_us?: number } | LocalCallFields;
+
+export interface LocalCallFields {
+  call: number;
+  method: string;
+  timeout_ms: number;
+  /** The time since the call was made. */
+  age_us: number;
+  outcome: string;
+  elapsed_us?: number;
+}
+
+/** Identifies a call in all its attempts. Only the holder reads it. */
+export type CallId = object;
+
+/** How the first attempt of a local call has ended. */
+export type Tried = { age_us: number; elapsed_us?: number; id?: CallId } & Verdict;
+
+/** The commit of a local call has an unknown outcome. The call may be repeated under `id`. */
+export interface Unsettled {
+  type: "unsettled";
+  call: number;
+  id: CallId;
 }
 
 /** `document` is set if the objects of the kind are documents. */
@@ -135,6 +161,7 @@ export interface Call extends Target {
   /** Set if an alarm or a task calls, so that no hold applies. */
   background?: true;
   trace?: string;
+  tried?: Tried;
 }
 
 export type Read = Target & { type: "read"; seen?: string; cached?: true };
@@ -205,6 +232,7 @@ export type Notice =
   | ({ type: "alarm_done" } & AlarmOutcome & Address)
   | { type: "cache_dropped"; drop: number }
   | ({ type: "ran"; run: number; elapsed_us?: number } & Verdict)
+  | { type: "called"; kind: string; key: string; method: string; timeout_ms: number; tried: Tried }
   | ({ type: "peeked"; run: number } & WireState)
   | TaskLine
   | TimeUsed
@@ -341,4 +369,5 @@ export type Incoming =
   | StopAttempt
   | { type: "held"; work: HeldWork[] }
   | { type: "withdraw"; run: number }
+  | Unsettled
   | Failure;

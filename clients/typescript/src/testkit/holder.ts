@@ -38,6 +38,11 @@ export class TestHolder {
     this.#setup = setup;
     this.link = new TestLink({ ...setup, onReleased, onOpened: () => this.report() });
     setup.objects.connect((line) => this.link.write(line), { isTestkit: true });
+    setup.objects.localCalls.areTaken = () => {
+      // Such a call needs the timers before it writes any line.
+      refuseFakes();
+      return true;
+    };
   }
 
   /** Includes a new assignment in the reports. */

@@ -6,7 +6,7 @@
 
 use super::Shared;
 use super::post::{Destination, Part};
-use crate::wire::{Answer, Request, Response, Wants};
+use crate::wire::{Answer, LONGEST_MARGIN, Request, Response, Wants};
 use futures::FutureExt;
 use leasehold_gateway::direct::{Course, KeptConnection, Reuse};
 use leasehold_gateway::retry::{Call, Deadline, Repeat, Target, Unanswered};
@@ -21,9 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The owner is given a deadline that is up to this much earlier than the caller's. Its refusal of a call that is still
-/// queued then arrives in time, and the caller knows that the call has not run.
-const LONGEST_MARGIN: Duration = Duration::from_millis(250);
 /// A call that finds no owner gives up before its deadline, by this much at most. See `head_start` for the reason.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
 /// The pause after a break. It ends early if the key gets another owner. A call is repeated only once after a break,
@@ -41,6 +38,8 @@ pub(super) struct Attempts<'a> {
     course: Option<Course<'a>>,
     /// The connection that the sender keeps for such requests. Without one, the pool is used.
     pub connection: Option<&'a KeptConnection>,
+    /// The error of a first attempt that the application has made by itself.
+    pub tried: Option<Error>,
     /// The lease of this process, if the last attempt stayed here.
     lease: Option<Lease>,
     /// The executor that the last attempt of a delivery went to.
@@ -57,6 +56,8 @@ pub(super) struct Attempts<'a> {
 pub(super) enum Way {
     Here,
     There(Destination),
+    /// The application has made this attempt already, and it has ended with this error.
+    Tried(Error),
 }
 
 impl<'a> Attempts<'a> {
@@ -67,6 +68,7 @@ impl<'a> Attempts<'a> {
             request,
             course: None,
             connection: None,
+            tried: None,
             lease: None,
             receiver: None,
             refusal: None,
@@ -151,6 +153,7 @@ impl<'a> Attempts<'a> {
                 deadline.limit(pin!(owner.execute(self.request.clone()))).await.ok_or_else(late)
             }
             Way::There(to) => self.ask_other_process(to, deadline).await,
+            Way::Tried(refusal) => Ok(Err(refusal)),
         }
     }
 
@@ -263,6 +266,10 @@ impl Call for Attempts<'_> {
     fn locate(&mut self) -> (Target, Result<Way, Outcome>) {
         self.lease = self.client.local.as_ref().and_then(|owner| owner.lease(self.key));
         self.refusal = None;
+        if let Some(refusal) = self.tried.take() {
+            return (Target { may_burst: true, ..Target::default() }, Ok(Way::Tried(refusal)));
+        }
+
         let is_delivery = matches!(self.request.wants, Wants::Delivery(_));
 
         if let Some(lease) = &self.lease {

@@ -9,6 +9,7 @@ mod bundles;
 mod deliveries;
 mod early;
 mod imports;
+mod local;
 mod network;
 mod post;
 mod tasks;
@@ -17,6 +18,7 @@ mod timing;
 pub(crate) use deliveries::Undelivered;
 pub use network::{Posted, TestNetwork};
 
+use crate::local::Tried;
 use crate::metrics::{
     EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Metrics, Room, RoomSelection, Subject,
 };
@@ -68,6 +70,8 @@ pub struct Call {
     pub is_background: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
+    /// The first attempt, if the application has made it by itself.
+    pub tried: Option<Box<Tried>>,
 }
 
 /// Sends requests to the owners of objects. Clones share their connections and limits.
@@ -161,8 +165,8 @@ impl Client {
     /// [`Error::OutcomeUnknown`] if the method may have run, and [`Error::ResultErased`] if it has. After any other
     /// error, it has not run, and never will.
     pub async fn call(&self, call: Call) -> Result<Arc<str>, Error> {
-        let Call { to, method, args, idempotency_key, timeout, holds, is_background, trace } = call;
-        let began = Instant::now();
+        let Call { to, method, args, idempotency_key, timeout, holds, is_background, trace, tried } = call;
+        let began = tried.as_ref().map_or_else(Instant::now, |it| it.run.called);
         limits::check_call(&to, &method, &args, trace.as_deref())?;
         limits::check_keys(&to, idempotency_key.as_deref())?;
         let timeout = checked(timeout)?;
@@ -171,23 +175,29 @@ impl Client {
         let stopwatch = Stopwatch::current();
         let is_background = is_background || stopwatch.is_some();
         let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, is_background, trace };
-        let answer = match stopwatch.as_ref().map(Timing::begin) {
-            Some(timing) => {
-                let request = Request { timing: Some(timing.number), ..Request::new(to.clone(), wants, timeout) };
-                Box::pin(timing.measure(self, &to, self.run(&self.0.calls, request, timeout))).await
-            }
-            None => self.send(&self.0.calls, to, wants, timeout).await,
+        let answer = if let Some(tried) = tried {
+            Box::pin(self.take_over(to, wants, *tried)).await
+        } else if let Some(timing) = stopwatch.as_ref().map(Timing::begin) {
+            let request = Request { timing: Some(timing.number), ..Request::new(to.clone(), wants, timeout) };
+            Box::pin(timing.measure(self, &to, self.run(&self.0.calls, request, timeout))).await
+        } else {
+            self.send(&self.0.calls, to, wants, timeout).await
         };
         let outcome = answer.and_then(outcome_in).inspect_err(|error| note_outage(stopwatch.as_ref(), error));
 
-        let label = match &outcome {
-            Ok(_) => "answered",
-            Err(Error::OutcomeUnknown(_)) => "unknown",
-            Err(_) => "not_run",
+        self.count_call(began, outcome.as_ref().err());
+        outcome
+    }
+
+    /// Counts a call that has ended: with an outcome, or with `error`.
+    pub(crate) fn count_call(&self, began: Instant, error: Option<&Error>) {
+        let label = match error {
+            None => "answered",
+            Some(Error::OutcomeUnknown(_)) => "unknown",
+            Some(_) => "not_run",
         };
         self.0.metrics.calls.get_or_create(&[("outcome", label)]).inc();
         self.0.metrics.call_time.observe(began.elapsed().as_secs_f64());
-        outcome
     }
 
     /// Reads an object at its owner. A long poll, which waits for a change, may take 20 s longer than `timeout`.

@@ -25,7 +25,7 @@ mod watches;
 pub(crate) use deliveries::{MAX_SUCCESSORS, arguments_of};
 pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
 pub use operations::{MIGRATE_METHOD, Operated, WOULD_MIGRATE_METHOD};
-pub use runs::{Derivation, Run, Runner, Successor};
+pub use runs::{Derivation, Run, RunId, Runner, Successor};
 pub(crate) use watches::Watches;
 
 use crate::fingerprint::Fingerprint;
@@ -451,7 +451,7 @@ impl Owner {
 }
 
 /// Turns the errors that another attempt can overcome into [`Error::Unreachable`], which the caller retries.
-fn repeatable(error: Error) -> Error {
+pub(crate) fn repeatable(error: Error) -> Error {
     let may_repeat = matches!(error, Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_));
     if may_repeat { Error::Unreachable(error.to_string()) } else { error }
 }

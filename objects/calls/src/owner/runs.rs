@@ -5,8 +5,10 @@
 //! end. The application names only that number and an outcome in its commit. [`Runs::complete`] then adds the rest: the
 //! id of the call, or the message to consume.
 
+use super::OutcomeId;
 use super::operations::Progress;
 use super::watches::Current;
+use crate::local::CallId;
 use crate::metrics::RunTimes;
 use crate::outcome;
 use crate::tables::Derived;
@@ -93,6 +95,15 @@ impl Run {
         }
         Ok(())
     }
+}
+
+/// Names what a commit completes.
+#[derive(Debug, Clone)]
+pub enum RunId {
+    /// An open run, by its [number](Run::number).
+    Open(u64),
+    /// The first attempt of a call that the application has queued by itself.
+    Local(CallId),
 }
 
 /// See [`Run::successors`].
@@ -389,12 +400,12 @@ impl Runs {
         }
     }
 
-    /// Adds to `commit` and its `effects` what they must store to complete `runs`, which pairs the number of each run with its
+    /// Adds to `commit` and its `effects` what they must store to complete `runs`, which pairs each run with its
     /// outcome (M5).
     pub fn complete(
         &self,
         commit: &mut Commit,
-        runs: Vec<(u64, Arc<str>)>,
+        runs: Vec<(RunId, Arc<str>)>,
         effects: &mut Effects,
         now_ms: i64,
     ) -> Result<(), Error> {
@@ -402,7 +413,15 @@ impl Runs {
         let is_shared = runs.len() > 1;
         let mut deliveries = HashSet::new();
 
-        for (number, outcome) in runs {
+        for (run, outcome) in runs {
+            let number = match run {
+                RunId::Open(number) => number,
+                RunId::Local(CallId { random, expires }) => {
+                    let OutcomeId { id, expiry } = OutcomeId::of_request(&random, expires);
+                    effects.outcomes.push(CallOutcome { id, outcome, expiry });
+                    continue;
+                }
+            };
             if matches!(state.delivery(&commit.id, number), Some(Delivery::Cancelled)) {
                 return Err(Error::VersionConflict("an earlier commit has withdrawn the message".to_owned()));
             }

@@ -88,6 +88,10 @@ class Admission:
         return after_calls_ms(self.grace * 1000, flushes=self._member.service.has("on_revoked")) / 1000
 
     @property
+    def features(self) -> list[str]:
+        return self._member.features
+
+    @property
     def heartbeat(self) -> Heartbeat:
         return self._member.heartbeat
 

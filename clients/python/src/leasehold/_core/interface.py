@@ -138,6 +138,10 @@ class Membership(Protocol):
         """The seconds that a hand-over needs after its last call was cancelled."""
 
     @property
+    def features(self) -> list[str]:
+        """The optional parts of the protocol that the holder has."""
+
+    @property
     def heartbeat(self) -> HeartbeatWait:
         """Whatever begins a step of the service's code asks this first."""
 

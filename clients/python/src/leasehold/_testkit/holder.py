@@ -23,6 +23,7 @@ from .link import ObjectsLink
 VALID_MS = 24 * 3600 * 1000
 # When the process leaves, due messages get this long to be delivered. So the test still notices a message that fails.
 LAST_DELIVERIES_S = 1.0
+FEATURES = ["tables", "local_calls"]
 OTHER_ID = "00000000-0000-4000-8000-000000000001"
 
 
@@ -86,7 +87,7 @@ class PretendHolder:
     async def run(self) -> None:
         self._member.stall.holder_answers = False
         self.objects.start(self._member, self._store)
-        self._member.connected({"holder": "test", "grace_ms": self._grace_ms, "features": ["tables"]}, self._read)
+        self._member.connected({"holder": "test", "grace_ms": self._grace_ms, "features": FEATURES}, self._read)
 
         await self._asked_to_leave.wait()
         if self.objects.held():

@@ -1,7 +1,8 @@
 /**
  * Calls and reads objects wherever they are, for an executor or a worker.
  *
- * Each request goes to this process's holder, which finds the key's owner and retries through moves.
+ * Each request goes to this process's holder, which finds the key's owner and retries through moves. Only the first
+ * attempt of a call for one of this process's own objects does not.
  */
 
 import { describe } from "../../core/errors.js";
@@ -25,9 +26,12 @@ import {
   NotRun,
   noted,
   ObjectError,
+  OutcomeUnknown,
   Rejected,
+  ResultErased,
 } from "../errors.js";
 import { checkRepeat } from "../idempotency.js";
+import type { LocalCalls } from "../owner/local-calls.js";
 import type { Pacer } from "../pacer.js";
 import { keysRange } from "../ranges.js";
 import type { Store } from "../store.js";
@@ -42,6 +46,7 @@ import {
   type Outcome,
   type Reading,
   type Rejection,
+  type Tried,
 } from "../wire.js";
 import { Feeds } from "./feed.js";
 import { RemoteStates } from "./states.js";
@@ -53,8 +58,11 @@ export class Caller {
   readonly pacer: Pacer;
   readonly feeds = new Feeds(this);
   readonly states = new RemoteStates(this);
+  readonly #localCalls: LocalCalls | undefined;
 
-  constructor(store: Store, pacer: Pacer) {
+  /** A worker has no `localCalls`. */
+  constructor(store: Store, pacer: Pacer, localCalls?: LocalCalls) {
+    this.#localCalls = localCalls;
     this.store = store;
     this.pacer = pacer;
   }
@@ -84,11 +92,32 @@ export class Caller {
       enterCall();
       return await traceCall(line, async (trace) => {
         line.trace = trace;
+        const first = this.#localCalls?.begin(line);
+        if (first !== undefined) {
+          const ended = await first;
+          const answer = typeof ended === "string" ? { outcome: ended } : await this.#handOver(line, ended);
+          return resultOf(line, answer, definition);
+        }
+
         if (!this.store.connected) line.timeout_ms = await this.#reconnect(timeoutMs);
         return resultOf(line, await this.store.ask(line), definition);
       });
     } catch (error) {
       throw noted(asNotRun(error));
+    }
+  }
+
+  /** Has the holder answer or repeat a call whose first attempt was made here. */
+  async #handOver(line: Call, tried: Tried): Promise<Answers["call"]> {
+    const called = performance.now() - tried.age_us / 1000;
+    try {
+      if (!this.store.connected) await this.#reconnect(Math.max(1, called + line.timeout_ms - performance.now()));
+      const ageUs = Math.round((performance.now() - called) * 1000);
+      return await this.store.ask({ ...line, tried: { ...tried, age_us: ageUs } });
+    } catch (error) {
+      // If the first attempt may have been stored, no later refusal proves that the call has not run.
+      const isCertain = error instanceof OutcomeUnknown || error instanceof ResultErased;
+      throw tried.id && !isCertain ? new OutcomeUnknown(describe(error)) : error;
     }
   }
 
@@ -146,7 +175,7 @@ export function enterCall(): void {
 /** Returns the result in the answer to a call, or throws the error or rejection in it. */
 export function resultOf(
   { kind, method: name }: Pick<Call, "kind" | "method">,
-  answer: Answers["call"],
+  answer: Pick<Answers["call"], "outcome" | "too_large">,
   method: MethodDefinition | undefined,
 ): unknown {
   let outcome: Outcome;

@@ -10,7 +10,7 @@
  */
 
 import { OutcomeUnknown } from "../errors.js";
-import type { Change } from "../wire.js";
+import type { Completed } from "../wire.js";
 import type { Access } from "./access.js";
 import { changeFor, type Effect } from "./draft.js";
 import type { Execution, MethodRun } from "./method-run.js";
@@ -100,8 +100,8 @@ export class Batch {
       const access = this.#nextToShare();
       const run = access?.run;
       if (!run) return;
-      // A batch ends at an overdue call, which is refused when its own turn comes.
-      if (run.isOverdue || !this.#addIfItFits(run, access)) return;
+      // A batch ends at a call that may not begin, which is refused when its own turn comes.
+      if (!run.mayBegin || !this.#addIfItFits(run, access)) return;
     }
   }
 
@@ -175,14 +175,12 @@ export class Batch {
   }
 
   #commit(): Promise<void> | undefined {
-    const runs: NonNullable<Change["runs"]> = [];
+    const runs: Completed[] = [];
     for (const { run, execution, changes } of this.#parts) {
       const { verdict, failure } = execution;
       // The commit also lists a run that changed nothing, if its outcome must be kept or its message removed.
       const isStored = changes || run.line.keep || (run.consumesMessage && !failure);
-      if (isStored && "outcome" in verdict) {
-        runs.push({ run: run.line.run, outcome: verdict.outcome, elapsed_us: run.elapsedUs });
-      }
+      if (isStored && "outcome" in verdict) runs.push(run.addToCommit(verdict.outcome));
     }
 
     // Even without a commit, the answers are valid only if the lease still is.

@@ -15,6 +15,11 @@ export class Holds {
     this.#held = new Set(held.map(({ kind, key, work }) => `${work} ${kind} ${key}`));
   }
 
+  /** Whether any method of the object is held. */
+  hasMethod({ kind, key }: Address): boolean {
+    return this.#held.size > 0 && this.#held.has(`method ${kind} ${key}`);
+  }
+
   /** Throws if `work` is held. The list is current only once the object's row is loaded. */
   check({ kind, key }: Address, work: keyof typeof WORDS): void {
     if (this.#held.size === 0 || !this.#held.has(`${work} ${kind} ${key}`)) return;

@@ -1,8 +1,8 @@
 /**
- * A "run": one call or message that the holder has asked this executor to execute.
+ * A "run": one call or message that this executor executes, for the holder or as a local call.
  *
- * It begins with the holder's `run` line, waits for its key's turn, is executed in a `Batch`, and ends with a `ran`
- * line. Its verdict is either an outcome (the method's result, rejection or error), or a refusal, which is not stored.
+ * It begins with a `run` line, waits for its key's turn, is executed in a `Batch`, and ends with a verdict. That is
+ * either an outcome (the method's result, rejection or error), or a refusal, which is not stored.
  */
 
 import { inspect } from "node:util";
@@ -15,6 +15,7 @@ import { hasCode, ObjectError, plainDataOf, type Reason, Rejected } from "../err
 import { type RunTrace, traceRun } from "../traces.js";
 import { type Encoded, type Encoding, encoded } from "../values/encoding.js";
 import {
+  type Completed,
   DELETED_CODE,
   MIGRATE_METHOD,
   NOT_FOUND_CODE,
@@ -26,6 +27,7 @@ import {
 import type { Access } from "./access.js";
 import { type Cause, Draft, type Effect } from "./draft.js";
 import type { LocalKind } from "./local.js";
+import type { LocalCall } from "./local-calls.js";
 import type { TurnCounts } from "./metrics.js";
 import type { Row } from "./object.js";
 import type { Job } from "./scheduler.js";
@@ -51,8 +53,9 @@ export interface RunSetup {
   /** The arguments, if they are decoded already. */
   readonly args: unknown[] | undefined;
   readonly trace: RunTrace | undefined;
-  /** Sends the `ran` line. A successor has no such line, and so no `reply`. */
-  readonly reply?: (run: MethodRun, verdict: Verdict) => void;
+  /** Passes the verdict on. A successor has no `reply`. */
+  readonly reply?: (run: MethodRun, verdict: Verdict, turn: keyof TurnCounts) => void;
+  readonly local?: LocalCall;
 }
 
 export class MethodRun {
@@ -71,12 +74,13 @@ export class MethodRun {
   /** Whether the holder has confirmed a commit with this run's changes. */
   isCommitted = false;
   readonly #reply: RunSetup["reply"];
+  readonly #local: LocalCall | undefined;
   /** The decoded arguments. They are used only once, because the method may change them. */
   #args: unknown[] | undefined;
   #interruption: Refusal | undefined;
   #began: number | undefined;
 
-  constructor(line: RunLine, { kind, method, args, trace, reply }: RunSetup) {
+  constructor(line: RunLine, { kind, method, args, trace, reply, local }: RunSetup) {
     this.line = line;
     this.kind = kind;
     this.method = method;
@@ -84,11 +88,13 @@ export class MethodRun {
     this.job = line.message ? kind.context.scheduler.job(method.fullName, line.due) : undefined;
     this.#args = args;
     this.#reply = reply;
+    this.#local = local;
   }
 
-  /** Whether the run is a call whose caller has stopped waiting. A busy loop reads the holder's withdrawal late. */
-  get isOverdue(): boolean {
-    return this.line.begin_by !== undefined && Date.now() > this.line.begin_by;
+  /** A call may not once its caller has stopped waiting. A busy loop learns of its withdrawal late. */
+  get mayBegin(): boolean {
+    if (this.#local) return this.#local.mayBegin;
+    return this.line.begin_by === undefined || Date.now() <= this.line.begin_by;
   }
 
   /** Whether the run is a later message that came attached to another's `run` line. It has no place in a queue. */
@@ -108,6 +114,12 @@ export class MethodRun {
    */
   get elapsedUs(): number | undefined {
     return this.#began === undefined ? undefined : Math.round((performance.now() - this.#began) * 1000);
+  }
+
+  /** The run's entry among the runs of a commit. */
+  addToCommit(outcome: string): Completed {
+    if (this.#local) return this.#local.addToCommit(outcome, this.elapsedUs);
+    return { run: this.line.run, outcome, elapsed_us: this.elapsedUs };
   }
 
   /** The runs of the messages that are attached to this one, up to the first that cannot share a commit. */
@@ -138,7 +150,7 @@ export class MethodRun {
   answer(verdict: Verdict, outcome: keyof TurnCounts, failure?: Execution["failure"]): void {
     this.stage = "answered";
     this.kind.turns[outcome]++;
-    this.#reply?.(this, verdict);
+    this.#reply?.(this, verdict, outcome);
     this.trace?.end(verdict, failure);
     this.job?.end();
     this.access?.end();

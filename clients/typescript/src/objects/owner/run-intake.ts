@@ -1,7 +1,7 @@
 /**
- * Takes the holder's `run` and `operation` lines, and queues each for the turn of its key.
+ * Takes local calls and the holder's `run` and `operation` lines, and queues each for the turn of its key.
  *
- * A run is a call or a message, and an operation is an operator's change. Each is answered with a `ran` line.
+ * A run is a call or a message, and an operation is an operator's change. The holder's are answered with a `ran` line.
  */
 
 import { noteCaller, unscoped } from "../../core/scope.js";
@@ -20,7 +20,8 @@ import {
 import { Batch } from "./batch.js";
 import type { OwnerContext } from "./context.js";
 import { type LocalKind, queueFor } from "./local.js";
-import { MethodRun, WITHDRAWN } from "./method-run.js";
+import type { LocalCall, RunEnd } from "./local-calls.js";
+import { MethodRun, type RunSetup, WITHDRAWN } from "./method-run.js";
 import { Operation } from "./operation.js";
 import { refusalFor } from "./verdicts.js";
 
@@ -29,6 +30,8 @@ export class RunIntake {
   readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
   /** The unanswered runs and operations of this connection. */
   readonly #open = new InFlight<MethodRun | Operation>();
+  /** The unanswered runs of local calls. They outlive a connection. */
+  readonly #local = new Map<number, MethodRun>();
 
   constructor(context: OwnerContext) {
     this.#context = context;
@@ -39,6 +42,31 @@ export class RunIntake {
   }
 
   onRun(line: RunLine): void {
+    const run = this.#runOf(line, this.#reply, undefined);
+    if (run instanceof MethodRun) {
+      this.#open.set(line.run, run);
+      void unscoped(() => this.#queue(run));
+    } else {
+      this.#context.store.tell({ type: "ran", run: line.run, ...run });
+    }
+  }
+
+  onLocalCall(call: LocalCall, end: (call: LocalCall, end: RunEnd) => void): void {
+    const reply: RunSetup["reply"] = (ended, verdict, turn) => {
+      this.#local.delete(call.line.run);
+      end(call, { verdict, turn, elapsedUs: ended.elapsedUs });
+    };
+
+    const run = this.#runOf(call.line, reply, call);
+    if (run instanceof MethodRun) {
+      this.#local.set(call.line.run, run);
+      void unscoped(() => this.#queue(run));
+    } else {
+      end(call, { verdict: run, turn: "refused", elapsedUs: undefined });
+    }
+  }
+
+  #runOf(line: RunLine, reply: RunSetup["reply"], local: LocalCall | undefined): MethodRun | Refusal {
     const { definition, kind } = this.#kinds.get(line.kind) ?? {};
     const trace = traceRun(line);
     try {
@@ -46,20 +74,12 @@ export class RunIntake {
       const method = migrates ? definition?.migration : definition?.methods.get(line.method);
       if (!kind || !method) throw unknownMethod(line, definition);
 
-      const run = new MethodRun(line, {
-        kind,
-        method,
-        args: method.decodeArguments(line.args),
-        trace,
-        reply: this.#reply,
-      });
-      this.#open.set(line.run, run);
-      void unscoped(() => this.#queue(run));
+      return new MethodRun(line, { kind, method, args: method.decodeArguments(line.args), trace, reply, local });
     } catch (error) {
       const refusal = refusalFor(error);
       if (kind) kind.turns.refused++;
       trace?.end(refusal);
-      this.#context.store.tell({ type: "ran", run: line.run, ...refusal });
+      return refusal;
     }
   }
 
@@ -71,7 +91,7 @@ export class RunIntake {
   }
 
   onWithdraw(run: number): void {
-    this.#open.get(run)?.interrupt(WITHDRAWN);
+    (this.#local.get(run) ?? this.#open.get(run))?.interrupt(WITHDRAWN);
   }
 
   /** Refuses the waiting runs. The next connection knows none of this one's runs, so no answer is sent for them. */
@@ -110,7 +130,7 @@ export class RunIntake {
       while (isWaiting(run)) {
         while (heartbeat.mustWait()) await heartbeat.answered;
         if (!isWaiting(run)) return;
-        if (run.isOverdue) return run.interrupt(WITHDRAWN);
+        if (!run.mayBegin) return run.interrupt(WITHDRAWN);
         access.check();
         await new Batch(access, row).run(run);
         if (isWaiting(run)) row = await access.rowAfterWaiting();

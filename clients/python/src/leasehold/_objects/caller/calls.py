@@ -1,7 +1,7 @@
 """One call of a method, as its caller sees it.
 
-A call is one line to the holder, which finds the object's owner and repeats the call through moves and crashes. The
-code here checks and encodes the line, and turns the outcome into a result or an exception.
+A call is one line. The holder finds the object's owner, and repeats the call through moves and crashes. The code here
+checks and encodes the line, and turns the outcome into a result or an exception.
 """
 
 from collections.abc import Iterator
@@ -72,7 +72,7 @@ class Call:
         self._line = line
         self._results = results
         self._refusals = refusals
-        self._exchange: Exchange | None = None
+        self._exchange: Exchange = requests.call
         refuse_inside_turn("call", "use send, or call it after the turn")
 
     def with_options(self, idempotency_key: str | None, timeout: float) -> "Call":

@@ -25,6 +25,7 @@ from ..scheduler import note_activity, running_job
 if TYPE_CHECKING:
     from ..definitions.task import TaskDefinition
     from ..owner.cache import Cache
+    from ..owner.local_calls import LocalCalls
     from ..owner.store import Store
 
 DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
@@ -94,8 +95,16 @@ def note_call(line: Message) -> None:
 class Requests:
     """The calls and reads of one process. A line without `timeout_ms` has no deadline."""
 
-    def __init__(self, place: Place, channel: StoreChannel, pacer: Pacer, cache: Cache | None = None) -> None:
-        """A worker has no `cache`."""
+    def __init__(
+        self,
+        place: Place,
+        channel: StoreChannel,
+        pacer: Pacer,
+        cache: Cache | None = None,
+        local_calls: LocalCalls | None = None,
+    ) -> None:
+        """A worker has neither `cache` nor `local_calls`."""
+        self._local_calls = local_calls
         self.place = place
         self._channel = channel
         self.pacer = pacer
@@ -153,6 +162,22 @@ class Requests:
         why = self.place.why_unusable()
         if why or self.is_closed() or self.place.loop.is_closed():
             raise noted(NotRun("UNREACHABLE", why or "this process has left the cluster"))
+
+    async def call(self, line: Message) -> Message:
+        """Like `exchange`, for a call. If its object is here, the first attempt needs no holder."""
+        first = None if self._local_calls is None else self._local_calls.begin(line)
+        if first is None:
+            return await self.exchange(line)
+
+        ended = await first
+        if ended["type"] != "tried":
+            return ended
+
+        answer = await self.exchange(line | {"tried": ended["tried"]})
+        # If the first attempt may have been stored, no later refusal proves that the call has not run.
+        if ended["tried"]["id"] is not None and answer["type"] == "error" and answer["code"] != "RESULT_ERASED":
+            return failure("OUTCOME_UNKNOWN", answer["message"])
+        return answer
 
     async def exchange(self, line: Message) -> Message:
         """Sends `line`, and returns the answer even if that is an `error`. Cancelling does not stop a sent call."""

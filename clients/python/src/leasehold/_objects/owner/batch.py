@@ -55,7 +55,7 @@ class Uncommitted:
         self.logs: Mapping[str, int] = cached.logs
         self.change = Change()
         # The runs whose outcomes the commit stores.
-        self._stored: list[Run] = []
+        self.stored: list[Run] = []
         # The characters of those outcomes.
         self.size = 0
 
@@ -79,14 +79,8 @@ class Uncommitted:
             self.logs = later.logs_after(self.logs)
 
         if is_stored:
-            self._stored.append(run)
+            self.stored.append(run)
             self.size += len(run.outcome)
-
-    def finish(self) -> Change:
-        self.change.runs = [
-            {"run": run.line["run"], "outcome": run.outcome, "elapsed_us": run.elapsed_us()} for run in self._stored
-        ]
-        return self.change
 
 
 class Batch(TurnAccess):
@@ -185,13 +179,13 @@ class Batch(TurnAccess):
         begun: list[Run] = []
         self.assignment.begin_work()
         try:
-            change = await self._run_methods(begun)
-            if change.runs:
-                await self._commit_for(begun, change)
+            base = await self._run_methods(begun)
+            if base.stored:
+                await self._commit_for(begun, base)
             else:
-                if change.sets_alarm:
+                if base.change.sets_alarm:
                     self.cached.alarm_sets += 1
-                self.announce(change)
+                self.announce(base.change)
         except ObjectError as error:
             if len(begun) > 1 and error.code not in ("OUTCOME_UNKNOWN", "TURN_CANCELLED"):
                 self._repeat_one_by_one(begun)
@@ -214,20 +208,20 @@ class Batch(TurnAccess):
             run.forget_attempt()
         self._count_sharing()
 
-    async def _commit_for(self, begun: list[Run], change: Change) -> None:
+    async def _commit_for(self, begun: list[Run], base: Uncommitted) -> None:
+        base.change.runs = [run.add_to_commit() for run in base.stored]
         began = time.time_ns()
         try:
-            await self.commit(change, keeps_turn=True)
+            await self.commit(base.change, keeps_turn=True)
         finally:
             for run in begun:
                 if run.trace is not None:
                     run.trace.step("commit", began)
 
-        stored = {it["run"] for it in change.runs or ()}
-        for run in begun:
-            run.is_committed = run.line["run"] in stored
+        for run in base.stored:
+            run.is_committed = True
 
-    async def _run_methods(self, begun: list[Run]) -> Change:
+    async def _run_methods(self, begun: list[Run]) -> Uncommitted:
         """Runs the methods of one commit, adds their runs to `begun`, and returns what they have changed."""
         base = Uncommitted(self.cached)
         first = next(iter(self._waiting.values()))
@@ -243,11 +237,11 @@ class Batch(TurnAccess):
             await self.end_block(cancelled)
             raise
         await self.end_block(None)
-        return base.finish()
+        return base
 
     async def _run_async(self, base: Uncommitted, begun: list[Run]) -> None:
         [(number, run)] = self._waiting.items()
-        if run.is_overdue:
+        if not run.may_begin:
             self.refuse(number, withdrawn())
             return
         begun.append(self._waiting.pop(number))
@@ -273,7 +267,7 @@ class Batch(TurnAccess):
             return len(begun) < most and base.size <= MAX_OUTCOMES and now() <= began + SLICE_S
 
         for number, run in list(self._waiting.items()):
-            if run.is_overdue:
+            if not run.may_begin:
                 self.refuse(number, withdrawn())
                 continue
             if not self._add_if_it_fits(run, base):

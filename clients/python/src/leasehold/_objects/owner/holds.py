@@ -20,6 +20,10 @@ class Holds:
     def replace(self, work: list[Message]) -> None:
         self._held = {(it["kind"], it["key"], it["work"]) for it in work}
 
+    def has_method(self, kind: str, key: str) -> bool:
+        """Whether any method of the object is held."""
+        return (kind, key, "method") in self._held
+
     def refusal(self, kind: str, key: str, sort: Literal["open", "live"]) -> WorkHeld | None:
         """The error for work that is held. Ask once the object is loaded: the holder's list is current only then."""
         if (kind, key, sort) not in self._held:

@@ -1,4 +1,4 @@
-"""One run of a method: a call or a message that the holder has given to this process.
+"""One run of a method: a call or a message that the holder has given to this process, or a local call.
 
 A run ends with an outcome or with a refusal. An outcome is the method's own result, rejection or error. A refusal says
 that the turn has failed for another reason, such as a database that is away, and it is never stored.
@@ -36,6 +36,7 @@ from .turn import Turn, begin_turn, change_of
 if TYPE_CHECKING:
     from ..definitions.definition import Definition
     from ..definitions.method import Method
+    from .local_calls import LocalCall
 
 log = logging.getLogger("leasehold")
 
@@ -58,15 +59,17 @@ class Run:
         "is_committed",
         "is_error",
         "line",
+        "local",
         "method",
         "outcome",
         "trace",
     )
 
-    def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any]) -> None:
+    def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any], local: LocalCall | None = None) -> None:
         """Raises `ObjectError` if the arguments do not fit."""
         self.line = line
         self.method = method
+        self.local = local
         self._arguments: list[Any] | None = self._decode_arguments()
         self.trace = RunTrace.of(line)
         # These fields describe the last attempt. A refused attempt sets `failure`, and any other sets `outcome`.
@@ -84,9 +87,11 @@ class Run:
         return self.is_error or self.failure is not None
 
     @property
-    def is_overdue(self) -> bool:
-        """Whether this is a call whose caller has stopped waiting. A busy loop reads the holder's withdrawal late."""
-        return "begin_by" in self.line and time.time() * 1000 > self.line["begin_by"]
+    def may_begin(self) -> bool:
+        """A call may not once its caller has stopped waiting. A busy loop learns of its withdrawal late."""
+        if self.local is not None:
+            return self.local.may_begin()
+        return "begin_by" not in self.line or time.time() * 1000 <= self.line["begin_by"]
 
     @property
     def is_successor(self) -> bool:
@@ -124,6 +129,13 @@ class Run:
     def elapsed_us(self) -> int | None:
         """The time since the last attempt began. The holder's metrics count the rest of a run's time as waiting."""
         return None if self.began is None else int((now() - self.began) * 1e6)
+
+    def add_to_commit(self) -> Message:
+        """Its entry among the runs of a commit."""
+        entry = {"run": self.line["run"]} if self.local is None else self.local.add_to_commit()
+        entry["outcome"] = self.outcome
+        entry["elapsed_us"] = self.elapsed_us()
+        return entry
 
     def must_be_stored(self) -> bool:
         """Whether the outcome is committed even if nothing has changed."""

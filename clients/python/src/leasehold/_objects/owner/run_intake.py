@@ -1,6 +1,7 @@
-"""Receives runs and operations from the holder, queues each for its key, and answers each once.
+"""Queues runs and operations for their keys, and answers each once.
 
-A run is one call or message for a method. An operation is an operator's change of an object.
+A run is one call or message for a method. An operation is an operator's change of an object. All come from the holder,
+except the runs of local calls.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from .operation import Operation
 from .outcomes import refusal_fields
 
 if TYPE_CHECKING:
+    from .local_calls import LocalCall
     from .store import Store
 
 
@@ -39,13 +41,14 @@ class RunIntake:
 
     def receive(self, line: Message) -> None:
         try:
-            self._enqueue(line)
+            self.enqueue(line)
         except ObjectError as refusal:
             if kind := self._store.kinds.get(line["kind"]):
                 kind.turns["refused"] += 1
             self._tell_refusal(line["run"], refusal)
 
-    def _enqueue(self, line: Message) -> None:
+    def enqueue(self, line: Message, local: LocalCall | None = None) -> None:
+        """Raises `ObjectError` if the run is refused."""
         store = self._store
         key = line["key"]
         kind = store.kinds.get(line["kind"])
@@ -58,7 +61,7 @@ class RunIntake:
 
         assignment = self._admit(line, kind)
         cached = store.cache.objects.get((kind, key))
-        run = Run(line, method)
+        run = Run(line, method, local)
         is_call = "message" not in line
         if is_call:
             Latest.caller = now()
@@ -116,12 +119,11 @@ class RunIntake:
             batch.refuse(number, withdrawn())
 
     def forget_all(self) -> None:
-        """Drops the waiting runs, because the connection has ended.
+        """Drops the holder's waiting runs, because the connection has ended.
 
-        Runs that have begun go on, but the holder refuses their commits.
+        Those that have begun go on, but the holder refuses their commits. Local calls go on with the next connection.
         """
-        earlier = self._open
-        self._open = {}
+        earlier = {number: self._open.pop(number) for number in list(self._open) if number > 0}
         for number, (_, batch) in earlier.items():
             batch.refuse(number, not_here())
 
@@ -131,7 +133,12 @@ class RunIntake:
                 run.trace.end(str(failure))
             else:
                 run.trace.end("the method failed" if run.is_error else None)
-        self.finish(run, run.outcome, failure)
+
+        if run.local is None:
+            self.finish(run, run.outcome, failure)
+        else:
+            del self._open[run.local.number]
+            self._store.local_calls.end(run.local, run, failure)
 
     def finish(self, run: Run | Operation, outcome: str, failure: ObjectError | None) -> None:
         number = run.line["run"]

@@ -26,6 +26,7 @@ from .block import last_turn
 from .cache import Cache
 from .figures import Figures
 from .holds import Holds
+from .local_calls import LocalCalls
 from .long_turns import LongTurns
 from .peeks import answer_peek
 from .rows import Derivations
@@ -67,13 +68,14 @@ class Store:
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
+        self.local_calls = LocalCalls(self)
         self.derivations = Derivations(self)
         self.figures = Figures(self.channel, kinds)
         self.holds = Holds()
         self.live = Registry(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
-        self.requests = Requests(membership, self.channel, self.pacer, self.cache)
+        self.requests = Requests(membership, self.channel, self.pacer, self.cache, self.local_calls)
 
         self.waiting_turns = 0
         # The number of the last `drop_cache` on this connection.
@@ -88,6 +90,7 @@ class Store:
         for kind in list(self.kinds.values()):
             self.announce(kind)
         self.attempts.connected()
+        self.local_calls.connected()
         if reports:
             self.long_turns.start()
             self.figures.start()
@@ -119,6 +122,8 @@ class Store:
             answer_peek(self, message)
         elif message["type"] == "withdraw":
             self.runs.withdraw(message["run"])
+        elif message["type"] == "unsettled":
+            self.local_calls.note_id(message)
         elif message["type"] == "attempt":
             self.attempts.begin(message)
         elif message["type"] == "stop_attempt":
