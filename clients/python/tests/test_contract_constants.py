@@ -24,7 +24,7 @@ from leasehold._objects.live import (
     saver,
     sockets,
 )
-from leasehold._objects.owner import access, batch, block, draft, entries, figures, outcomes, turn
+from leasehold._objects.owner import access, batch, block, draft, entries, figures, local_calls, outcomes, turn
 from leasehold._objects.updates import format as updates_format
 from leasehold._objects.updates import reading, writer
 from leasehold._objects.values import typed
@@ -60,6 +60,7 @@ def constants():
         "turn_bytes": draft.MAX_BYTES,
         "waiting_turns": block.MAX_WAITING_TURNS,
         "long_turn_ms": access.LONG_TURN_S * 1000,
+        "local_calls": local_calls.MAX_LOCAL_CALLS,
         "shared_commit_methods": batch.MAX_RUNS,
         "shared_commit_ms": batch.SLICE_S * 1000,
         "shared_commit_outcome_size": batch.MAX_OUTCOMES,

@@ -28,6 +28,7 @@ import * as access from "#internal/objects/owner/access";
 import * as batch from "#internal/objects/owner/batch";
 import * as figures from "#internal/objects/owner/figures";
 import * as local from "#internal/objects/owner/local";
+import * as localCalls from "#internal/objects/owner/local-calls";
 import * as tasks from "#internal/objects/owner/tasks";
 import * as verdicts from "#internal/objects/owner/verdicts";
 import * as watch from "#internal/objects/owner/watch";
@@ -74,6 +75,7 @@ const CONSTANTS = {
   turn_bytes: writes.MAX_BYTES,
   waiting_turns: local.MAX_WAITING_TURNS,
   long_turn_ms: access.LONG_TURN_MS,
+  local_calls: localCalls.MAX_LOCAL_CALLS,
   shared_commit_methods: batch.MAX_RUNS,
   shared_commit_ms: batch.MAX_RUNNING_MS,
   shared_commit_outcome_size: batch.MAX_OUTCOMES_LENGTH,

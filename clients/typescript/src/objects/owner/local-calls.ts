@@ -15,7 +15,7 @@ import type { RunIntake } from "./run-intake.js";
 import { returned } from "./verdicts.js";
 
 /** Further calls go through the holder, whose limits then apply. */
-const MAX_LOCAL_CALLS = 1024;
+export const MAX_LOCAL_CALLS = 1024;
 /** A call must begin this long before its deadline, or a tenth of its timeout if that is less. The holder has the same rule. */
 const LONGEST_MARGIN_MS = 250;
 
