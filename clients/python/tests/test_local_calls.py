@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 
 from leasehold import NotRun, OutcomeUnknown
+from leasehold._objects import channel
 from leasehold._objects.owner import local_calls
 from rooms import begun, do, do_async, note, raises, rooms, step
 from support import GREETING, PATIENCE_S, join, scripted, until
@@ -140,7 +141,23 @@ async def c10_a_local_call_of_an_object_with_a_held_method_is_left_to_the_holder
         await answer(second, "call", type="error", code="OVERLOADED", message="held")
         with raises(NotRun, "OVERLOADED"):
             await calling
-        assert begun == []
+
+        # Now the hold is known, and the next call does not wait for the object's turn.
+        _, call = await asyncio.gather(note.call("b", "hi"), answer(second, "call", 2, type="outcome", outcome='{"result":0}'))
+        assert (begun, "tried" in call) == ([], False)
+
+
+async def m2_a_local_call_that_is_handed_over_keeps_its_deadline(monkeypatch):
+    async with connected() as second:
+        calling = start(note, "hi", timeout=300)
+        commit = await second.request("commit")
+        monkeypatch.setattr(local_calls, "now", lambda real=local_calls.now: real() + 290)
+        second.send({"type": "error", "to": commit["line"], "code": "VERSION_CONFLICT", "message": "as scripted"})
+        await second.request("call")
+
+        monkeypatch.setattr(channel, "now", lambda real=channel.now: real() + 15)
+        with raises(OutcomeUnknown, "OUTCOME_UNKNOWN", "did not answer"):
+            await calling
 
 
 async def a_call_with_an_idempotency_key_or_beyond_the_limit_goes_through_the_holder(monkeypatch):

@@ -102,7 +102,18 @@ test("C10: a local call of an object with a held method is left to the holder", 
   await ran(1);
 
   const refused = assert.rejects(add.call("a", 2), NotRun);
-  await expect("call", failure("OVERLOADED"));
+  assert.equal((await expect("call", failure("OVERLOADED"))).tried, undefined);
+  await refused;
+});
+
+test("C10: a local call is withdrawn if its object's load brings a held method", async (t) => {
+  const { kind, add, send, expect } = await local(t);
+  const refused = assert.rejects(add.call("b", 2), NotRun);
+  const { line } = await expect("load");
+  const work = [{ kind: kind.name, key: "b", work: "method", method: "add" }];
+  send({ type: "held", work }, { type: "object", version: 0, to: line });
+
+  assert.equal((await expect("call", failure("OVERLOADED"))).tried.code, "WITHDRAWN");
   await refused;
 });
 

@@ -165,7 +165,13 @@ impl Calls {
     /// Counts a call that the application has queued by itself, and that has `ended` with its first attempt.
     pub fn count_local(&self, object: &ObjectId, run: &LocalRun, ended: Result<&str, &Error>) {
         self.owner.count_local_run(object, run, ended);
-        self.client.count_call(run.called, ended.err());
+
+        // A caller that has waited for its whole timeout was told that the outcome is unknown.
+        if run.called.elapsed() > run.timeout {
+            self.client.count_call(run.called, Some(&Error::OutcomeUnknown("it has ended too late".to_owned())));
+        } else {
+            self.client.count_call(run.called, ended.err());
+        }
     }
 
     /// The [stopwatch](Run::stopwatch) of a run that is open.

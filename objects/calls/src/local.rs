@@ -6,7 +6,7 @@
 
 use crate::metrics::{MethodRun, Origin, RunTimes};
 use crate::owner::Owner;
-use crate::wire::{CLOCK_MARGIN, LONGEST_MARGIN};
+use crate::wire::{CLOCK_MARGIN, margin};
 use leasehold_objects_storage::{Error, ObjectId, unix_ms};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -46,9 +46,8 @@ pub struct LocalRun {
 impl LocalRun {
     /// The time that is left for further attempts. A call that was withdrawn for its deadline has none.
     pub(crate) fn time_left(&self) -> Duration {
-        let age = self.called.elapsed();
-        let left = self.timeout.saturating_sub(age);
-        if left < age.min(LONGEST_MARGIN) { Duration::ZERO } else { left }
+        let left = self.timeout.saturating_sub(self.called.elapsed());
+        if left > margin(self.timeout) { left } else { Duration::ZERO }
     }
 }
 
@@ -73,5 +72,24 @@ impl Owner {
         };
         let counted = MethodRun { object, method: &run.method, origin: Origin::Call, process: self.shards.name() };
         self.metrics.methods.count(&counted, ended, times);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LocalRun;
+    use std::time::Duration;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn m2_a_local_call_may_be_repeated_until_the_last_tenth_of_its_timeout_or_250_ms() {
+        for (timeout_ms, age_ms, left_ms) in
+            [(400, 210, 190), (400, 360, 0), (30_000, 29_700, 300), (30_000, 29_750, 0)]
+        {
+            let timeout = Duration::from_millis(timeout_ms);
+            let run = LocalRun { method: "add".into(), timeout, called: Instant::now(), began: None };
+            tokio::time::advance(Duration::from_millis(age_ms)).await;
+            assert_eq!(run.time_left(), Duration::from_millis(left_ms), "after {age_ms} of {timeout_ms} ms");
+        }
     }
 }

@@ -33,11 +33,14 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 24 << 20;
 pub(crate) const MAX_BUNDLED: usize = 64;
 /// How far the clocks of a caller, an owner and the database may differ.
 pub(crate) const CLOCK_MARGIN: Duration = Duration::from_secs(300);
-/// The owner is given a deadline that is up to this much earlier than the caller's. Its refusal of a call that is still
-/// queued then arrives in time, and the caller knows that the call has not run.
-pub(crate) const LONGEST_MARGIN: Duration = Duration::from_millis(250);
 /// The longest that an owner delays its answer to a query that waits for a change.
 pub(crate) const LONG_POLL: Duration = Duration::from_secs(20);
+
+/// How much earlier the owner's deadline is than that of a caller who waits for `time`. The refusal of a call that is still
+/// queued then arrives in time, and the caller knows that the call has not run.
+pub(crate) fn margin(time: Duration) -> Duration {
+    (time / 10).min(Duration::from_millis(250))
+}
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Request {

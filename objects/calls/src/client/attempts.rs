@@ -6,7 +6,7 @@
 
 use super::Shared;
 use super::post::{Destination, Part};
-use crate::wire::{Answer, LONGEST_MARGIN, Request, Response, Wants};
+use crate::wire::{Answer, Request, Response, Wants, margin};
 use futures::FutureExt;
 use leasehold_gateway::direct::{Course, KeptConnection, Reuse};
 use leasehold_gateway::retry::{Call, Deadline, Repeat, Target, Unanswered};
@@ -140,7 +140,7 @@ impl<'a> Attempts<'a> {
     /// Makes one attempt. The outer error means that no answer came. The inner error is the owner's refusal.
     async fn ask(&mut self, way: Way, deadline: &Deadline) -> Result<Result<Answer, Error>, Outcome> {
         let remaining = deadline.remaining();
-        let within = remaining - (remaining / 10).min(LONGEST_MARGIN);
+        let within = remaining - margin(remaining);
         self.request.within_ms = within.as_millis().try_into().unwrap_or(u64::MAX);
         if let Wants::Call { is_repeat, .. } | Wants::AttemptCall { is_repeat, .. } = &mut self.request.wants {
             *is_repeat = self.may_have_run;

@@ -156,8 +156,14 @@ class StoreChannel:
 
         # The holder counts a call's time from its arrival, and would otherwise begin it after its caller has given up.
         for pending in self._unsent:
-            if pending.message["type"] == "call":
-                pending.message["timeout_ms"] = max(int((pending.deadline - now()) * 1000), 1)
+            call = pending.message
+            if call["type"] != "call":
+                continue
+            left_ms = max(int((pending.deadline - now()) * 1000), 1)
+            if tried := call.get("tried"):
+                tried["age_us"] = max(tried["age_us"], (call["timeout_ms"] - left_ms) * 1000)
+            else:
+                call["timeout_ms"] = left_ms
         self._flush_soon()
 
     def disconnect(self) -> None:

@@ -16,7 +16,7 @@ export class Holds {
   }
 
   /** Whether any method of the object is held. */
-  hasMethod({ kind, key }: Address): boolean {
+  hasMethod({ kind, key }: Pick<Address, "kind" | "key">): boolean {
     return this.#held.size > 0 && this.#held.has(`method ${kind} ${key}`);
   }
 

@@ -6,6 +6,8 @@
  */
 
 import { AsyncResource } from "node:async_hooks";
+// A test may fake the global timers, and calls must still time out.
+import { clearTimeout, setTimeout } from "node:timers";
 import { heldBack } from "../../core/scope.js";
 import { OutcomeUnknown } from "../errors.js";
 import type { Call, CallId, LocalCallFields, RunLine, Tried, Unsettled, Verdict } from "../wire.js";
@@ -56,7 +58,7 @@ export class LocalCall {
     });
   }
 
-  /** Ask once the object is loaded. The holder decides about a call of held work. */
+  /** Ask once the object is loaded, since the list of held work is current only then. */
   get mayBegin(): boolean {
     return performance.now() < this.beginBy && !this.#context.holds.hasMethod(this.line);
   }
@@ -132,8 +134,9 @@ export class LocalCalls {
   begin(line: Call): Promise<FirstAttempt> | undefined {
     const { membership, store } = this.#context;
     if (!store.connected || !this.areTaken() || !this.#origin || this.#open.size >= MAX_LOCAL_CALLS) return undefined;
-    // The holder looks a key's outcome up, and measures the time of a task's call.
-    if (line.idempotency_key !== undefined || line.attempt !== undefined) return undefined;
+    // The holder looks a key's outcome up, measures the time of a task's call, and refuses held work.
+    const isHeld = this.#context.holds.hasMethod(line);
+    if (line.idempotency_key !== undefined || line.attempt !== undefined || isHeld) return undefined;
     const held = membership.admitting(membership.shardOf(line.key));
     if (!held) return undefined;
 

@@ -51,7 +51,7 @@ class LocalCall:
         self.id: Message | None = None
 
     def may_begin(self) -> bool:
-        """Ask once the object is loaded. The holder decides about a call of held work."""
+        """Ask once the object is loaded, since the list of held work is current only then."""
         return now() < self.begin_by and not self._holds.has_method(self._line["kind"], self._line["key"])
 
     def add_to_commit(self) -> Message:
@@ -97,8 +97,9 @@ class LocalCalls:
         is_taken = store.channel.write is not None and "local_calls" in store.membership.features
         if not is_taken or len(self._open) >= MAX_LOCAL_CALLS:
             return None
-        # The holder looks a key's outcome up, and measures the time of a task's call.
-        if "idempotency_key" in line or current_stopwatch() is not None:
+        # The holder looks a key's outcome up, measures the time of a task's call, and refuses held work.
+        is_held = store.holds.has_method(line["kind"], line["key"])
+        if "idempotency_key" in line or current_stopwatch() is not None or is_held:
             return None
         assignment = store.membership.held(store.membership.shard_of(line["key"]))
         if assignment is None or not assignment.admits:
