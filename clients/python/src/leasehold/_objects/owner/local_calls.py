@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING
 from ..._core.channel import Message, failure
 from ..._core.clock import now
 from ..._core.stopwatch import current_stopwatch
-from ..errors import ObjectError
 from .outcomes import refusal_fields, result_outcome
 
 if TYPE_CHECKING:
+    from ..errors import ObjectError
     from .holds import Holds
     from .method_run import Run
     from .store import Store
@@ -83,6 +83,8 @@ class LocalCalls:
         # Their numbers are negative, so that they differ from those of the holder's runs.
         self._numbers = itertools.count(-1, -1)
         self._open: dict[int, LocalCall] = {}
+        # The calls that were made in this iteration of the event loop, each with the line of its run.
+        self._due: list[tuple[LocalCall, Message]] = []
         # The context in which lines are read.
         self._context = Context()
         self._timer: asyncio.TimerHandle | None = None
@@ -105,41 +107,52 @@ class LocalCalls:
         if assignment is None or not assignment.admits:
             return None
 
-        call = LocalCall(next(self._numbers), line, store.holds, store.membership.loop.create_future())
-        try:
-            # A method must not see its caller's context, since it would not on another process.
-            self._context.run(store.runs.enqueue, line | {"run": call.number, "epoch": assignment.epoch}, call)
-        except ObjectError:
-            return None  # The holder's run gets the same refusal, which is then counted.
-
+        loop = store.membership.loop
+        call = LocalCall(next(self._numbers), line, store.holds, loop.create_future())
         self._open[call.number] = call
-        self._look_at(call.begin_by)
+        if not self._due:
+            # A method must not see its caller's context, since it would not on another process.
+            loop.call_soon(self._queue_due, context=self._context)
+        self._due.append((call, line | {"run": call.number, "epoch": assignment.epoch}))
         return call.ended
+
+    def _queue_due(self) -> None:
+        due = self._due
+        self._due = []
+        for call, line in due:
+            self._look_at(call.begin_by)
+            self._store.runs.receive(line, call)
 
     def note_id(self, line: Message) -> None:
         if call := self._open.get(line["call"]):
             call.id = line["id"]
 
-    def end(self, call: LocalCall, run: Run, refusal: ObjectError | None) -> None:
+    def end(self, call: LocalCall, run: Run | None, refusal: ObjectError | None) -> None:
+        """`run` is `None` if the call was refused before it was queued."""
         del self._open[call.number]
         if not self._open:
             self._stop_timer()
 
-        has_result = refusal is None and run.change is not None
-        if has_result:
-            call.answer({"type": "outcome", "outcome": run.outcome})
-        if has_result and run.is_committed:
-            return
-
-        tried: Message = {"age_us": call.age_us(), "elapsed_us": run.elapsed_us(), "id": call.id}
-        if refusal is None:
-            tried["outcome"] = result_outcome("null") if has_result else run.outcome
-        else:
-            tried |= refusal_fields(refusal)
+        if refusal is not None:
             # Without the commit's id, a repeat could take effect a second time.
             if refusal.code == "OUTCOME_UNKNOWN" and call.is_in_commit and call.id is None:
                 call.answer_unknown(refusal.message)
+            self._report(call, run, refusal_fields(refusal))
+            return
 
+        assert run is not None
+        if run.change is None:
+            self._report(call, run, {"outcome": run.outcome})
+            return
+
+        call.answer({"type": "outcome", "outcome": run.outcome})
+        if not run.is_committed:
+            self._report(call, run, {"outcome": result_outcome("null")})
+
+    def _report(self, call: LocalCall, run: Run | None, end: Message) -> None:
+        """Has the holder take the call over, or only count it if its caller needs no answer."""
+        elapsed_us = None if run is None else run.elapsed_us()
+        tried = {"age_us": call.age_us(), "elapsed_us": elapsed_us, "id": call.id} | end
         if call.ended.done():
             self._store.channel.tell(call.notice(tried))
         else:
@@ -150,7 +163,7 @@ class LocalCalls:
         if time < self._timer_at:
             self._stop_timer()
             self._timer_at = time
-            self._timer = self._store.membership.loop.call_later(time - now(), self._check_deadlines, context=self._context)
+            self._timer = self._store.membership.loop.call_later(time - now(), self._check_deadlines)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:

@@ -39,16 +39,18 @@ class RunIntake:
         self._tasks: set[asyncio.Task[None]] = set()
         self._migrations: dict[tuple[Definition, str], Method[*tuple[Any, ...], Any]] = {}
 
-    def receive(self, line: Message) -> None:
+    def receive(self, line: Message, local: LocalCall | None = None) -> None:
         try:
-            self.enqueue(line)
+            self._enqueue(line, local)
         except ObjectError as refusal:
             if kind := self._store.kinds.get(line["kind"]):
                 kind.turns["refused"] += 1
-            self._tell_refusal(line["run"], refusal)
+            if local is None:
+                self._tell_refusal(line["run"], refusal)
+            else:
+                self._store.local_calls.end(local, None, refusal)
 
-    def enqueue(self, line: Message, local: LocalCall | None = None) -> None:
-        """Raises `ObjectError` if the run is refused."""
+    def _enqueue(self, line: Message, local: LocalCall | None) -> None:
         store = self._store
         key = line["key"]
         kind = store.kinds.get(line["kind"])
