@@ -214,7 +214,10 @@ export class Saver {
     let step: Step = "save";
     try {
       const { access, row } = await this.#retrying(() => this.#takeTurn());
-      while (this.#instance.heartbeat.mustWait()) await this.#instance.heartbeat.answered;
+      const { gate, heartbeat } = this.#instance;
+      while (heartbeat.mustWait()) await heartbeat.answered;
+      // The events of the turn before need no delayed save, so they must leave before that can fail.
+      if (!gate.waitsForSaves) gate.endStep();
       access.check();
 
       if (this.#isReloadDue) {
