@@ -276,9 +276,7 @@ class Generator:
             if self._present and dice.chance(0.7):
                 script = self._handlers.script(has_connection=True)
                 if dice.chance(0.5):
-                    # Rust may drop a handler whose instance has ended, so a call must not come after the wait.
-                    after_calls = sum(action[0] in ("call", "call_existing") for action in script)
-                    script.insert(dice.randint(after_calls, len(script)), ["wait", flag])
+                    self._handlers.add_wait(script, flag)
                 else:
                     self._add(database="slow")
                     release = {"database": "well"}
@@ -355,7 +353,7 @@ class Generator:
         dice = self._dice
         flag = self._flag()
         script = self._handlers.script(has_connection=True)
-        script.insert(dice.randint(0, len(script)), ["wait", flag])
+        self._handlers.add_wait(script, flag)
         with self._episode():
             if len(self._clients) < len(CLIENTS) and dice.chance(0.5):
                 self._connect(script)

@@ -59,6 +59,11 @@ class Handlers:
             script.append(self._failure() if has_connection else dice.one_of(["throw"], ["reject", "NO"]))
         return script
 
+    def add_wait(self, script: Script, flag: str) -> None:
+        """Rust may drop a handler whose instance has ended, so no call comes after the wait."""
+        after_calls = sum(action[0] in ("call", "call_existing") for action in script)
+        script.insert(self._dice.randint(after_calls, len(script)), ["wait", flag])
+
     def _add_action(self, script: Script, has_connection: bool) -> None:
         dice = self._dice
         add = script.append
