@@ -203,7 +203,7 @@ class Generator:
     def _say(self) -> None:
         dice = self._dice
         step: Step = {"say": dice.choice(self._speakers()), "do": self._handlers.script(has_connection=True)}
-        # Behind input that a waiting connection does not read, nobody sees its client leave.
+        # In Rust, a waiting connection stops reading at a large message, and so does not see its client leave.
         if dice.chance(0.1, Feature.BAD_INPUT) and step["say"] not in self._held:
             step["pad"] = 10_000
         self._steps.append(step)

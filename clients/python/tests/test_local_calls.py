@@ -147,7 +147,7 @@ async def c10_a_local_call_of_an_object_with_a_held_method_is_left_to_the_holder
         assert (begun, "tried" in call) == ([], False)
 
 
-async def m2_a_local_call_that_is_handed_over_keeps_its_deadline(monkeypatch):
+async def m2_a_local_call_that_the_holder_takes_over_keeps_its_deadline(monkeypatch):
     async with connected() as second:
         calling = start(note, "hi", timeout=300)
         commit = await second.request("commit")

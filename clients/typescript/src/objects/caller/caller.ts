@@ -95,7 +95,7 @@ export class Caller {
         const first = this.#localCalls?.begin(line);
         if (first !== undefined) {
           const ended = await first;
-          const answer = typeof ended === "string" ? { outcome: ended } : await this.#handOver(line, ended);
+          const answer = typeof ended === "string" ? { outcome: ended } : await this.#toHolder(line, ended);
           return resultOf(line, answer, definition);
         }
 
@@ -108,7 +108,7 @@ export class Caller {
   }
 
   /** Has the holder answer or repeat a call whose first attempt was made here. */
-  async #handOver(line: Call, tried: Tried): Promise<Answers["call"]> {
+  async #toHolder(line: Call, tried: Tried): Promise<Answers["call"]> {
     const called = performance.now() - tried.age_us / 1000;
     try {
       if (!this.store.connected) await this.#reconnect(Math.max(1, called + line.timeout_ms - performance.now()));

@@ -216,7 +216,7 @@ export class Saver {
       const { access, row } = await this.#retrying(() => this.#takeTurn());
       const { gate, heartbeat } = this.#instance;
       while (heartbeat.mustWait()) await heartbeat.answered;
-      // The events of the turn before need no delayed save, so they must leave before that can fail.
+      // With a save delay, output waits for no save. Send the previous turn's events now, since a failed save drops them.
       if (!gate.waitsForSaves) gate.endStep();
       access.check();
 

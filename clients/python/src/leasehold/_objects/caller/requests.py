@@ -32,7 +32,7 @@ DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
 # How long the owner may hold a request back until there is something new.
 LONG_POLL_S = 20.0
 # A call whose first attempt has used up its time still gets this long to reach the holder, which answers it.
-MIN_HAND_OVER_S = 1.0
+MIN_TIME_TO_HOLDER_S = 1.0
 LONGEST_SERVE_MS = round(MAX_TIMEOUT_S + LONG_POLL_S) * 1000
 
 # A function that sends a line in place of `Requests.exchange`. It runs on the process's event loop.
@@ -200,7 +200,7 @@ class Requests:
 
         timeout = line.get("timeout_ms", math.inf) / 1000 + (LONG_POLL_S if waits else 0)
         if "tried" in line:
-            timeout = max(timeout - line["tried"]["age_us"] / 1e6, MIN_HAND_OVER_S)
+            timeout = max(timeout - line["tried"]["age_us"] / 1e6, MIN_TIME_TO_HOLDER_S)
         size = len(line.get("args") or line.get("body") or "")
         pending = self._channel.ask(line, on_answer, size=size, timeout=timeout)
 
