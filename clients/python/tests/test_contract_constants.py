@@ -111,6 +111,7 @@ def constants():
         "document_update_bytes": updates_format.MAX_UPDATE_BYTES,
         "document_part_bytes": updates_format.PART_BYTES,
         "document_overhead_bytes": updates_format.UPDATE_OVERHEAD,
+        "document_save_overhead_bytes": updates_format.SAVE_OVERHEAD,
         "document_growth_bytes": writer.MIN_GROWTH,
         "document_parts_ahead": writer.PARTS_AHEAD,
         "document_snapshot_parts": writer.PARTS_OF_CHORE,

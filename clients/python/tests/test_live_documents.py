@@ -8,13 +8,15 @@ from contextlib import suppress
 import pytest
 from leasehold import InvalidOption, Kind, LiveDocument, ObjectError
 from leasehold._objects.caller.remote import RemoteEntries
-from live_boards import boards, rest_of
+from live_boards import World, boards, rest_of
 from simulated_clock import simulate_time
 
 PART_BYTES = 512 * 1024
 UPDATE_SIZES = [1, 1, 1, 100, 100, 100, 20_000, 20_000, PART_BYTES - 4, PART_BYTES - 3, 2_200_000, 4_300_000]
 SNAPSHOT_SIZES = [1, 600_000, 1_100_000]
 STEPS = 160
+# One typed character is an update of about this size in Yjs.
+KEYSTROKE = bytes(25)
 NOISE = random.Random(0).randbytes(max(UPDATE_SIZES) + 256)
 # The clock is simulated, so a sleep ends only when nothing else can run.
 MOMENT_S = 0.001
@@ -236,3 +238,45 @@ async def n7_an_apply_that_returns_a_new_model_fails_the_load_and_the_updates_st
         assert await rest_of(world.connect("ann")) == ([], 1011)
         assert "apply has returned a value" in caplog.text
         assert [it async for it in world.kind.at("a").updates()] == [b"word"]
+
+
+def of_steady_size(size: int) -> type[Text]:
+    """A document whose edits leave its snapshot at `size` bytes."""
+
+    class Steady(Text):
+        def snapshot(self) -> bytes:
+            return bytes(size)
+
+        def is_complete(self) -> bool:
+            return True
+
+    return Steady
+
+
+async def type_into(world: World, *, saves: int, keystrokes_in_a_save: int) -> None:
+    def store_keystrokes(text: Text) -> None:
+        for _ in range(keystrokes_in_a_save):
+            text.store(KEYSTROKE)
+
+    for _ in range(saves):
+        await world.live.use("a", store_keystrokes)
+
+
+@pytest.mark.parametrize("size", [4000, 40_000, 400_000])
+async def n7_small_updates_that_share_saves_write_less_than_8_times_their_bytes(size: int) -> None:
+    async with boards(of_steady_size(size)) as world:
+        await world.live.use("a", lambda text: text.store(bytes(size)))
+        world.database.requests.clear()
+        await type_into(world, saves=300, keystrokes_in_a_save=50)
+
+        logs = [log for commit in world.database.sent("commit") for log in commit["entries"]]
+        written = sum(len(text) for log in logs for _, text in log["changes"] if text is not None)
+        assert 1 < written / (300 * 50 * len(KEYSTROKE)) < 8
+
+
+async def n7_small_updates_with_a_save_each_leave_at_most_one_entry_for_400_bytes_of_the_document() -> None:
+    async with boards(of_steady_size(40_000)) as world:
+        await world.live.use("a", lambda text: text.store(bytes(40_000)))
+        await type_into(world, saves=300, keystrokes_in_a_save=1)
+
+        assert len(await world.kind.at("a").log("leasehold.updates").all()) <= 100

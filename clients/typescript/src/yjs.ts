@@ -12,6 +12,7 @@ import type { AnyEntries } from "./objects/definitions/turn.js";
 import { Rejected } from "./objects/errors.js";
 import type { LiveDocumentOptions, LiveObjects } from "./objects/live/api.js";
 import { MAX_UPDATE_BYTES } from "./objects/updates/format.js";
+import { Loader } from "./yjs/loader.js";
 import { refusingMalformed } from "./yjs/protocol.js";
 import { Room } from "./yjs/room.js";
 import { applyWhatFits, fits, readUpdate } from "./yjs/update.js";
@@ -44,6 +45,8 @@ export function liveYjs<T, E = AnyEntries, Value = unknown, Event = unknown>(
   }
   for (const name of TAKEN_OPTIONS) if (name in options) refuse("options", name, "none that liveYjs sets itself");
 
+  const loaders = new WeakMap<Y.Doc, Loader>();
+  const loaderOf = (doc: Y.Doc): Loader => loaders.get(doc) as Loader;
   const rooms = new WeakMap<Y.Doc, Room>();
   const roomOf = (doc: Y.Doc): Room => rooms.get(doc) as Room;
   return kind.live<Y.Doc, Value, Event>({
@@ -54,14 +57,16 @@ export function liveYjs<T, E = AnyEntries, Value = unknown, Event = unknown>(
       create(live) {
         const doc = new Y.Doc();
         live.onEnd(() => doc.destroy());
+        loaders.set(doc, new Loader(doc));
         return doc;
       },
-      apply: (doc, update) => Y.applyUpdate(doc, update),
+      apply: (doc, update) => loaderOf(doc).add(update),
       snapshot: (doc) => Y.encodeStateAsUpdate(doc),
       // Yjs puts what it has set aside into a snapshot too.
       isComplete: () => true,
     },
     load(turn, live, doc) {
+      loaderOf(doc).flush();
       rooms.set(doc, new Room(doc, live));
       return load?.(turn, live, doc);
     },
@@ -100,6 +105,8 @@ export async function importUpdate<Value>(
 /** Gives the stored document as one update, from any process. An unknown key has an empty one. */
 export async function exportDocument<T, E>(kind: Kind<T, E>, key: string): Promise<Uint8Array> {
   const doc = new Y.Doc();
-  for await (const update of kind.at(key).updates()) Y.applyUpdate(doc, update);
+  const loader = new Loader(doc);
+  for await (const update of kind.at(key).updates()) loader.add(update);
+  loader.flush();
   return Y.encodeStateAsUpdate(doc);
 }

@@ -126,6 +126,7 @@ const CONSTANTS = {
   document_update_bytes: format.MAX_UPDATE_BYTES,
   document_part_bytes: format.PART_BYTES,
   document_overhead_bytes: format.UPDATE_OVERHEAD,
+  document_save_overhead_bytes: format.SAVE_OVERHEAD,
   document_growth_bytes: writer.MIN_GROWTH,
   document_parts_ahead: writer.PARTS_AHEAD,
   document_snapshot_parts: writer.PARTS_OF_CHORE,

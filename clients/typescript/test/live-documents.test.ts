@@ -245,6 +245,47 @@ test("N7: the updates that a library reports during the load are not stored agai
   assert.deepEqual(await collect(kind.at("a").updates()), [Uint8Array.of(1), Uint8Array.of(2)]);
 });
 
+/** One typed character is an update of about this size in Yjs. */
+const KEYSTROKE = new Uint8Array(25);
+
+/** A stored document whose edits leave its snapshot at `size` bytes. */
+async function ofSteadySize(size: number) {
+  const kind = newKind();
+  const editors = kind.live({ updates: { ...ignored, snapshot: () => new Uint8Array(size), isComplete: () => true } });
+  await running([kind]);
+  await editors.use("a", (_, live) => live.store(new Uint8Array(size)));
+
+  async function type({ saves, keystrokesInASave }: { saves: number; keystrokesInASave: number }): Promise<void> {
+    for (let save = 0; save < saves; save++) {
+      await editors.use("a", (_, live) => {
+        for (let count = 0; count < keystrokesInASave; count++) live.store(KEYSTROKE);
+      });
+    }
+  }
+  return { kind, type };
+}
+
+for (const size of [4000, 40_000, 400_000]) {
+  test(`N7: small updates that share saves write less than 8 times their bytes (size ${size})`, async (t) => {
+    const { type } = await ofSteadySize(size);
+    const { commits } = interceptCommits(t);
+    await type({ saves: 300, keystrokesInASave: 50 });
+
+    const changes = commits.flatMap(({ entries = [] }) => entries).flatMap((log) => log.changes);
+    const written = changes.reduce((sum, [, text]) => sum + (text?.length ?? 0), 0);
+    const ratio = written / (300 * 50 * KEYSTROKE.length);
+    assert.ok(ratio > 1 && ratio < 8, `they have written ${ratio} times their bytes`);
+  });
+}
+
+test("N7: small updates with a save each leave at most one entry for 400 bytes of the document", async () => {
+  const { kind, type } = await ofSteadySize(40_000);
+  await type({ saves: 300, keystrokesInASave: 1 });
+
+  const entries = await kind.at("a").log("leasehold.updates").all();
+  assert.ok(entries.length <= 100, `the log has ${entries.length} entries`);
+});
+
 /** Stores two words, and loads them into a new instance. */
 async function reloadWords<Model>(updates: LiveUpdates<Model>) {
   const kind = newKind();

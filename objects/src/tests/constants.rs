@@ -175,6 +175,7 @@ async fn constants() -> BTreeMap<&'static str, Value> {
         ("document_update_bytes", json!(crate::updates::MAX_UPDATE_BYTES)),
         ("document_part_bytes", json!(updates::format::PART_BYTES)),
         ("document_overhead_bytes", json!(updates::format::UPDATE_OVERHEAD)),
+        ("document_save_overhead_bytes", json!(updates::format::SAVE_OVERHEAD)),
         ("document_growth_bytes", json!(updates::writer::MIN_GROWTH)),
         ("document_parts_ahead", json!(updates::writer::PARTS_AHEAD)),
         ("document_snapshot_parts", json!(updates::writer::PARTS_OF_CHORE)),

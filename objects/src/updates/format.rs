@@ -13,8 +13,10 @@ use std::ops::Not;
 pub(crate) const LOG: &str = "leasehold.updates";
 pub(crate) const MAX_UPDATE_BYTES: usize = 64 << 20;
 pub(crate) const PART_BYTES: usize = 512 << 10;
-/// Reading and applying an update takes about as long as for this many more bytes of a snapshot.
-pub(crate) const UPDATE_OVERHEAD: usize = 384;
+/// Applying an update takes about as long as for this many more bytes of a snapshot.
+pub(crate) const UPDATE_OVERHEAD: usize = 32;
+/// Reading the entry of a save takes about as long as for this many bytes of a snapshot.
+pub(crate) const SAVE_OVERHEAD: usize = 224;
 
 /// One part of a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

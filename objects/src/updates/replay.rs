@@ -1,6 +1,6 @@
 //! Joins the entries of a document's log into its updates. Nothing here does I/O.
 
-use super::format::{Entry, updates_in, weight_of};
+use super::format::{Entry, SAVE_OVERHEAD, updates_in, weight_of};
 use crate::Error;
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ struct Unfinished {
 pub(crate) struct Replay {
     /// The newest whole snapshot, if there is one, and the whole updates after it.
     pub(crate) updates: Vec<Vec<u8>>,
-    /// The sum of their weights.
+    /// The sum of their weights, and of the overheads of their saves.
     pub(super) weight: usize,
     /// The weight of that snapshot, or 0.
     pub(super) snapshot_weight: usize,
@@ -87,7 +87,7 @@ impl Replay {
             self.garbage = Vec::from_iter((self.first < start).then_some(self.first..start));
         } else {
             self.updates.extend(updates);
-            self.weight += weight;
+            self.weight += weight + SAVE_OVERHEAD;
         }
         Ok(())
     }

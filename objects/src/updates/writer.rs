@@ -6,7 +6,7 @@
 //! A snapshot reserves its numbers at once, so later updates come after it. Its parts are then filled in by *chores*:
 //! commits between the saves, for which no output waits. Chores also delete the entries that do not count.
 
-use super::format::{Entry, PART_BYTES, check_size, length_of, weight_of};
+use super::format::{Entry, PART_BYTES, SAVE_OVERHEAD, check_size, length_of, weight_of};
 use super::replay::Replay;
 use crate::{Error, Log};
 use bytes::BytesMut;
@@ -113,6 +113,7 @@ impl Writer {
         // Taking the buffer frees the memory of a large batch.
         let rest = std::mem::take(&mut self.unsaved);
         log.append(&Entry::of_updates(&rest, std::mem::take(&mut self.parts_ahead), false))?;
+        self.weight += SAVE_OVERHEAD;
 
         let has_grown = self.weight - self.weight_at_try >= MIN_GROWTH.max(self.weight_at_try / 4);
         Ok((has_grown || self.is_try_wanted) && self.snapshot.is_none())

@@ -1,7 +1,7 @@
 """Live documents: what a long history adds to a load and to the rows, and the time to open one beside Hocuspocus.
 
-A document is worst just before a snapshot, if each update has a row of its own. So a trigger keeps each row that is
-written, and the figures measure copies of the log as it was at that moment.
+A document is worst just before a snapshot. So a trigger keeps each row that is written, and the figures measure copies
+of the log as it was at that moment. It has the most rows if each edit has a save, and the most updates if they share saves.
 """
 
 import base64
@@ -14,14 +14,14 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 import deployed
-from bench import HERE, Bench, Figure, Server, npm_project
+from bench import HERE, Bench, Figure, Server, npm_project, ratio
 
 from testbed.calls import call, connect
 from testbed.commands import run
 from testbed.paths import PYTHON
 from testbed.ports import free_port
 
-EDITS = 200_000
+EDITS, MIN_EDITS = 200_000, 6000
 # The last edits get a save each. The earlier ones share saves, or the run would take many minutes.
 LONE_EDITS, EDITS_IN_A_SAVE = 3000, 50
 # These leave a snapshot of 1 MB.
@@ -83,12 +83,12 @@ def write(bench: Bench, saves: list[list[str]]) -> list[Row]:
     return [Row(size, json.loads(value)) for size, value in rows]
 
 
-def worst_cycle(bench: Bench, rows: list[Row], lone_edits: int) -> Cycle:
-    """The one with the most rows, of those that have only lone edits."""
-    runs = [list(its) for _, its in groupby(rows[-lone_edits:], lambda row: "snapshot" in row.entry)]
+def worst_cycle(bench: Bench, rows: list[Row]) -> Cycle:
+    """The one with the most rows."""
+    runs = [list(its) for _, its in groupby(rows, lambda row: "snapshot" in row.entry)]
     # The first run may be cut, and the last one unfinished.
     starts = [at for at in range(1, len(runs) - 3) if "snapshot" in runs[at][0].entry]
-    assert starts, "the lone edits have no two snapshots"
+    assert starts, "the rows have no two snapshots"
     cycles = [Cycle(runs[at] + runs[at + 1], runs[at + 2]) for at in starts]
 
     worst = max(cycles, key=lambda it: len(it.before))
@@ -127,27 +127,43 @@ def mean_ms(bench: Bench, sides: dict[str, tuple[Callable[[str], object], Opener
     return means
 
 
-def growth(bench: Bench) -> dict[str, Figure]:
-    """Milliseconds and kB at the worst moment against the snapshot alone, and all written kB against the updates'."""
-    updates = keystrokes(0, max(bench.scaled(EDITS), LONE_EDITS))
-    shared = updates[:-LONE_EDITS]
-    saves = [shared[at : at + EDITS_IN_A_SAVE] for at in range(0, len(shared), EDITS_IN_A_SAVE)]
-    rows = write(bench, saves + [[it] for it in updates[-LONE_EDITS:]])
-    cycle = worst_cycle(bench, rows, LONE_EDITS)
+def kb(rows: list[Row]) -> float:
+    return sum(row.size for row in rows) / 1000
 
+
+def load_growth(bench: Bench, name: str, cycle: Cycle) -> Figure:
     def load(key: str) -> tuple[float, int]:
         return ask(bench, f"GET /load/{key}")
 
-    logs = {"worst": cycle.before, "snapshot": cycle.snapshot}
-    times = mean_ms(bench, {name: (partial(copy, bench, its), load) for name, its in logs.items()})
+    logs = {name: cycle.before, f"{name}-snapshot": cycle.snapshot}
+    times = mean_ms(bench, {side: (partial(copy, bench, its), load) for side, its in logs.items()})
+    return Figure(times[name], times[f"{name}-snapshot"])
 
-    def kb(rows: list[Row]) -> float:
-        return sum(row.size for row in rows) / 1000
+
+def rows_growth(cycle: Cycle) -> Figure:
+    return Figure(kb(cycle.before), len(cycle.snapshot_bytes) / 1000)
+
+
+def written_in(cycle: Cycle) -> float:
+    """The bytes of a cycle's rows against those of its updates, if each has a save of its own."""
+    updates = [base64.b64decode(row.entry["data"])[4:] for row in cycle.before if "snapshot" not in row.entry]
+    return sum(row.size for row in cycle.before) / sum(map(len, updates))
+
+
+def growth(bench: Bench) -> dict[str, Figure]:
+    """Milliseconds and kB at the worst moment against the snapshot alone, and all written kB against the updates'."""
+    updates = keystrokes(0, max(bench.scaled(EDITS), MIN_EDITS))
+    shared = updates[:-LONE_EDITS]
+    saves = [shared[at : at + EDITS_IN_A_SAVE] for at in range(0, len(shared), EDITS_IN_A_SAVE)]
+    rows = write(bench, saves + [[it] for it in updates[-LONE_EDITS:]])
+    cycles = {"shared": worst_cycle(bench, rows[:-LONE_EDITS]), "lone": worst_cycle(bench, rows[-LONE_EDITS:])}
 
     bench.say(f"{kb([it for it in rows if 'snapshot' in it.entry]):,.0f} of {kb(rows):,.0f} written kB are snapshots")
+    bench.say(f"edits with a save each write {written_in(cycles['lone']):.1f} times their bytes")
+    bench.say("rows: " + ", ".join(f"{name} {ratio(rows_growth(cycle)):.2f}" for name, cycle in cycles.items()))
     return {
-        "updates_load_growth": Figure(times["worst"], times["snapshot"]),
-        "updates_rows_growth": Figure(kb(cycle.before), len(cycle.snapshot_bytes) / 1000),
+        "updates_load_growth": max((load_growth(bench, name, cycle) for name, cycle in cycles.items()), key=ratio),
+        "updates_rows_growth": max(map(rows_growth, cycles.values()), key=ratio),
         "updates_written": Figure(kb(rows), sum(len(base64.b64decode(it)) for it in updates) / 1000),
     }
 
@@ -155,7 +171,7 @@ def growth(bench: Bench) -> dict[str, Figure]:
 def against_hocuspocus(bench: Bench) -> dict[str, Figure]:
     """Milliseconds until a stock client has a document of 1 MB that is not in memory."""
     updates = keystrokes(bench.scaled(EDITS_OF_LARGE), LONE_EDITS_OF_LARGE)
-    cycle = worst_cycle(bench, write(bench, [[it] for it in updates]), LONE_EDITS_OF_LARGE)
+    cycle = worst_cycle(bench, write(bench, [[it] for it in updates])[-LONE_EDITS_OF_LARGE:])
     bench.database.sql("CREATE TABLE public.hocuspocus (name text PRIMARY KEY, state bytea)")
 
     def start(program: str, *arguments: object) -> Server:

@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
@@ -253,6 +254,93 @@ async fn loads_and_reads_give_whole_documents_through_kills_and_moves() {
         assert!(reads.iter().all(|ids| document.starts_with(ids)), "a read has something that the document never had");
         check_no_garbage(&paper.log(updates::LOG).all().await.unwrap());
     }
+}
+
+/// One typed character is an update of about this size in Yjs.
+const KEYSTROKE: [u8; 25] = [0; 25];
+
+#[derive(Default, Serialize, Deserialize)]
+struct Essay;
+
+#[object(live = Steady)]
+impl Essay {}
+
+/// A document whose edits leave its snapshot at `size` bytes.
+#[derive(Default)]
+struct Steady {
+    size: usize,
+}
+
+#[live(document)]
+impl Live for Steady {
+    type Object = Essay;
+}
+
+impl LiveDocument for Steady {
+    fn apply(&mut self, _: &[u8]) -> MethodResult {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> MethodResult<Vec<u8>> {
+        Ok(vec![0; self.size])
+    }
+
+    fn is_complete(&mut self) -> bool {
+        true
+    }
+}
+
+async fn store_essay(size: usize) -> TestService {
+    let test = Service::new("test").object::<Essay>().test().await.unwrap();
+    let fill = move |essay: &Instance<Steady>| {
+        essay.model().size = size;
+        essay.store(&vec![0; size]);
+    };
+    test.client().live::<Steady>("a").with(fill).await.unwrap();
+    test
+}
+
+async fn save_keystrokes(test: &TestService, count: usize) {
+    let store = move |essay: &Instance<Steady>| {
+        for _ in 0..count {
+            essay.store(&KEYSTROKE);
+        }
+    };
+    test.client().live::<Steady>("a").with(store).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_updates_that_share_saves_write_less_than_8_times_their_bytes() {
+    for size in [4000, 40_000, 400_000] {
+        let test = store_essay(size).await;
+        let log = test.to::<Essay>("a").log::<Value>(updates::LOG);
+
+        // The count omits the essay's own entry, and each save that its snapshot replaces at once.
+        let mut last = 1;
+        let mut written = 0;
+        for _ in 0..300 {
+            save_keystrokes(&test, 50).await;
+            sleep(MOMENT).await;
+            for (number, entry) in log.page(Page::first(100).after(last)).await.unwrap() {
+                last = number;
+                written += entry.to_string().len();
+            }
+        }
+
+        let typed = 300 * 50 * KEYSTROKE.len();
+        assert!((typed..8 * typed).contains(&written), "{typed} bytes have written {written} at a size of {size}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_updates_with_a_save_each_leave_at_most_one_entry_for_400_bytes_of_the_document() {
+    let test = store_essay(40_000).await;
+    for _ in 0..300 {
+        save_keystrokes(&test, 1).await;
+    }
+
+    let entries = test.to::<Essay>("a").log::<Value>(updates::LOG).all().await.unwrap();
+    assert!(entries.len() <= 100, "the log has {} entries", entries.len());
 }
 
 /// Defines a kind whose model stores each message, with these options.

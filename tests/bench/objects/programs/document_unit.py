@@ -29,7 +29,7 @@ create = example["create"]
 
 def apply_all(updates: list[str], editor: Any) -> None:
     for update in updates:
-        editor._yjs_room.add_whole(read_checked(base64.b64decode(update)))
+        editor._yjs_room.add_import(read_checked(base64.b64decode(update)))
 
 
 @app.post("/edit/{key}")

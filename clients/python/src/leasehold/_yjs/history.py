@@ -41,8 +41,39 @@ class History:
 
     def restore(self, data: bytes) -> None:
         """Takes a stored update. The general API can have stored it before those that it builds on."""
-        self._add_or_keep(read_stored(data))
-        self.add_waiting()
+        update = read_stored(data)
+        if self._is_next_edit(update):
+            self.add(update)
+        else:
+            self._add_or_keep(update)
+
+        if self._needed:
+            self.add_waiting()
+
+    def _is_next_edit(self, update: Update) -> bool:
+        """Whether `update` has at most one struct, is all new, and fits. For a keystroke, this is far quicker than `fit`."""
+        if len(update.structs) > 1:
+            return False
+
+        for struct in update.structs:
+            if struct.clock != self._end_of(struct.client) or struct.end == struct.clock:
+                return False
+            for needed in (struct.origin, struct.right_origin, struct.parent):
+                if needed is not None and needed[1] >= self._end_of(needed[0]):
+                    return False
+
+        for client, spans in update.deletes.items():
+            author = self._authors.get(client)
+            if author is None:
+                return False
+            for start, end in spans:
+                if start == end or end > author.end or author.is_deleted(start, end):
+                    return False
+        return True
+
+    def _end_of(self, client: int) -> int:
+        author = self._authors.get(client)
+        return 0 if author is None else author.end
 
     def add_waiting(self) -> Update:
         """Adds what fits by now of the stored updates, and returns that."""

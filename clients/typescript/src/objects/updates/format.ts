@@ -11,8 +11,10 @@ export const UPDATES_LOG = "leasehold.updates";
 export const MAX_UPDATE_BYTES = 64 * 1024 * 1024;
 export const PART_BYTES = 512 * 1024;
 const LENGTH_BYTES = 4;
-/** Reading and applying an update takes about as long as for this many more bytes of a snapshot. */
-export const UPDATE_OVERHEAD = 384;
+/** Applying an update takes about as long as for this many more bytes of a snapshot. */
+export const UPDATE_OVERHEAD = 32;
+/** Reading the entry of a save takes about as long as for this many bytes of a snapshot. */
+export const SAVE_OVERHEAD = 224;
 
 export interface Part {
   /** Its share of the batch, in base64. */

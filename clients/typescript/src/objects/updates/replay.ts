@@ -1,6 +1,6 @@
 /** Joins the entries of a document's log into its updates. Nothing here does I/O. */
 
-import { checkPart, decodeData, unframe, weightOf } from "./format.js";
+import { checkPart, decodeData, SAVE_OVERHEAD, unframe, weightOf } from "./format.js";
 
 /** The numbers of some entries, with both ends included. */
 export interface Span {
@@ -17,7 +17,7 @@ interface Unfinished extends Span {
 export class Replay {
   /** The newest whole snapshot, if there is one, and the whole updates after it. */
   updates: Uint8Array[] = [];
-  /** The sum of their weights. */
+  /** The sum of their weights, and of the overheads of their saves. */
   weight = 0;
   /** The weight of that snapshot, or 0. */
   snapshotWeight = 0;
@@ -79,5 +79,6 @@ export class Replay {
       this.weight += weightOf(update);
     }
     if (isSnapshot) this.snapshotWeight = this.weight;
+    else this.weight += SAVE_OVERHEAD;
   }
 }

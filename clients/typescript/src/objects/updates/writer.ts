@@ -9,7 +9,7 @@
  */
 
 import type { Log } from "../definitions/turn.js";
-import { frame, MAX_UPDATE_BYTES, makePart, PART_BYTES, weightOf } from "./format.js";
+import { frame, MAX_UPDATE_BYTES, makePart, PART_BYTES, SAVE_OVERHEAD, weightOf } from "./format.js";
 import type { Replay, Span } from "./replay.js";
 
 export const PARTS_AHEAD = 4;
@@ -96,6 +96,7 @@ export class Writer {
 
     log.append(makePart(this.#takeUnsaved(this.#unsavedBytes), this.#partsAhead, false, false));
     this.#partsAhead = 0;
+    this.#weight += SAVE_OVERHEAD;
 
     const hasGrown = this.#weight - this.#weightAtTry >= Math.max(MIN_GROWTH, this.#weightAtTry / 4);
     if (maySnapshot && (hasGrown || this.#isTryWanted)) this.#trySnapshot(log);

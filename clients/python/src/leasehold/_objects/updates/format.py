@@ -18,8 +18,10 @@ UPDATES_LOG = "leasehold.updates"
 MAX_UPDATE_BYTES = 64 * 1024 * 1024
 PART_BYTES = 512 * 1024
 LENGTH_BYTES = 4
-# Reading and applying an update takes about as long as for this many more bytes of a snapshot.
-UPDATE_OVERHEAD = 384
+# Applying an update takes about as long as for this many more bytes of a snapshot.
+UPDATE_OVERHEAD = 32
+# Reading the entry of a save takes about as long as for this many bytes of a snapshot.
+SAVE_OVERHEAD = 224
 
 
 @dataclass(frozen=True, slots=True)

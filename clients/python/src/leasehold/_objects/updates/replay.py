@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from .format import Part, unframe, weight_of
+from .format import SAVE_OVERHEAD, Part, unframe, weight_of
 
 
 @dataclass(slots=True)
@@ -83,3 +83,5 @@ class Replay:
             self.weight += weight_of(update)
         if is_snapshot:
             self.snapshot_weight = self.weight
+        else:
+            self.weight += SAVE_OVERHEAD

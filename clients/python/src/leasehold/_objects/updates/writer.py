@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..owner.entries import Log
-from .format import PART_BYTES, Part, frame, weight_of
+from .format import PART_BYTES, SAVE_OVERHEAD, Part, frame, weight_of
 from .replay import Replay
 
 PARTS_AHEAD = 4
@@ -87,6 +87,8 @@ class Writer:
             return
 
         self._append(log, has_more=False)
+        self._weight += SAVE_OVERHEAD
+
         has_grown = self._weight - self._weight_at_try >= max(MIN_GROWTH, self._weight_at_try / 4)
         if may_snapshot and (has_grown or self._is_try_wanted):
             self._try_snapshot(log)
