@@ -207,6 +207,20 @@ async fn m5_plain_methods_share_a_commit_and_one_that_fails_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn m6_a_long_page_takes_one_read_and_a_second_only_if_its_entries_are_large() {
+    let (_cluster, test, client) = start().await;
+    for (key, entry_bytes, reads) in [("small", 200, 1), ("large", 1000, 2)] {
+        client.call(SAY, key, ("x".repeat(entry_bytes), Some(1000))).await.unwrap();
+        let reads_before = test.rows.pages_read();
+
+        let page = client.at(COUNTS, key).log::<String>("chat").page(Page::last(1000)).await.unwrap();
+
+        assert_eq!(page.len(), 1000, "{key}");
+        assert_eq!(test.rows.pages_read() - reads_before, reads, "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn m5_a_shared_commit_ends_at_a_delete_and_before_a_limit() {
     let (cluster, test, client) = start().await;
     let say = |times| client.call(SAY, "a", ("x".into(), Some(times))).into_future();

@@ -26,6 +26,9 @@ pub(super) const MAX_BYTES: usize = 256 << 20;
 /// The most bytes that the first read of a value returns. This bounds the memory of a batch. For a larger value, the
 /// first read returns its size, and a second read fetches it with that size as the limit.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
+/// The first read of a page has this much room for each entry that it asks for, and [`SMALL_BYTES`] at least. A read
+/// with too little room is wasted, and costs the database almost as much as the second one.
+const USUAL_ENTRY_BYTES: usize = 256;
 
 pub(super) struct Request<'a> {
     storage: &'a Arc<Storage>,
@@ -78,7 +81,8 @@ impl<'a> Request<'a> {
     /// Reads a page of entries, and says whether more may follow. With `values`, the page ends where it would get too
     /// large.
     pub async fn page(&mut self, span: &Span, values: bool) -> Result<(Page, bool), Error> {
-        let mut max_bytes = if values { SMALL_BYTES } else { 0 };
+        let usual_bytes = span.limit as usize * USUAL_ENTRY_BYTES;
+        let mut max_bytes = if values { usual_bytes.max(SMALL_BYTES) } else { 0 };
         loop {
             let fence = self.fence().await?;
             let Span { of, places, reverse, limit } = span.clone();

@@ -7,19 +7,26 @@ use crate::objects::entries::{Entry, EntryStore, Page, PageRead, Place};
 use async_trait::async_trait;
 use sqlx::query_as;
 
-/// Whether the fence is the reader's, the life and the last number; then the places, receipts, sizes and values.
-type PageColumns = (bool, i64, i64, Vec<String>, Vec<i64>, Vec<i32>, Vec<Option<String>>);
+/// Whether the fence is the reader's, the life and the last number; then the places, receipts, totals and values.
+/// pages.sql explains the totals.
+type PageColumns = (bool, i64, i64, Vec<String>, Vec<i64>, Vec<i64>, Vec<Option<String>>);
 
 /// `None` if the reader's fence is not the recorded one.
 fn page(row: PageColumns) -> Option<Page> {
-    let (is_owner, life, last, places, receipts, sizes, values) = row;
+    let (is_owner, life, last, places, receipts, totals, values) = row;
     if !is_owner {
         return None;
     }
 
-    let mut entries = Vec::new();
-    for (((place, receipt), size), value) in places.into_iter().zip(receipts).zip(sizes).zip(values) {
-        let bytes = size.unsigned_abs() as usize;
+    // The rows almost always come in order, but an aggregate does not promise that.
+    let mut rows = Vec::from_iter(totals.into_iter().zip(places.into_iter().zip(receipts).zip(values)));
+    rows.sort_by_key(|(total, _)| *total);
+
+    let mut entries = Vec::with_capacity(rows.len());
+    let mut previous_total = 0;
+    for (total, ((place, receipt), value)) in rows {
+        let bytes = total.abs_diff(previous_total) as usize;
+        previous_total = total;
         entries.push(Entry { place: Place(place), receipt, bytes, value: value.map(Into::into) });
     }
     Some(Page { life, last: last.unsigned_abs(), entries })
