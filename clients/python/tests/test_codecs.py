@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import sys
 from collections import Counter
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime
@@ -13,6 +14,7 @@ from uuid import UUID, uuid4
 import leasehold
 import pytest
 from carts import fails, opened
+from leasehold._objects.values.codec import codec_for
 from pydantic import BaseModel, Field, SecretStr
 
 MIB = 1024 * 1024
@@ -69,6 +71,28 @@ async def k10_a_row_with_fewer_fields_and_other_number_forms_loads_and_is_unchan
         async with shop.carts.open("a") as cart:
             assert repr(cart.state.place) == "(1.0, 1000)"
         assert not shop.sent("commit")
+
+
+def count_calls(count: int) -> int:
+    """How many Python functions run for a state with `count` plain values in its fields, in a list and in a dict."""
+    names = [f"field_{number}" for number in range(count)]
+    wide = make_dataclass("Wide", [("numbers", list[int | None]), ("flags", dict[str, bool]), *((it, str) for it in names)])
+    state = wide([None, *range(count)], dict.fromkeys(names, True), *names)
+    codec = codec_for(wide)
+
+    events: list[str] = []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        read = codec.decode(codec.encode(state))
+    finally:
+        sys.setprofile(None)
+
+    assert read == state
+    return events.count("call")
+
+
+def k10_plain_values_cost_the_codec_no_function_call():
+    assert count_calls(100) == count_calls(1)
 
 
 async def k10_a_codec_may_write_bytes_and_empty_bytes_are_a_state():

@@ -66,6 +66,17 @@ class RecordCodec(Codec[Any]):
     """Raises `BadValue` for a decoded value that breaks a constraint which `decode` does not check."""
 
 
+@dataclasses.dataclass(frozen=True)
+class PlainCodec(Codec[Any]):
+    """A codec that leaves some values as they are, in both directions.
+
+    Containers do not call it for those values. They are most of a large state, and the calls would be most of its cost.
+    """
+
+    plain_types: frozenset[type]
+    """The exact types of those values."""
+
+
 class UnknownField(BadValue):
     """A row has a field that its dataclass lacks."""
 
@@ -233,11 +244,15 @@ def _part(step: str, name: object, convert: Convert, value: object) -> Any:
         raise bad.within(step.format(name)) from None
 
 
+def _plain_types(codec: Codec[Any]) -> frozenset[type]:
+    return codec.plain_types if isinstance(codec, PlainCodec) else frozenset()
+
+
 def _instance_of(wanted: type) -> Codec[Any]:
     def check(value: object) -> Any:
         return _expect(wanted, value)
 
-    return Codec(check, check)
+    return PlainCodec(check, check, frozenset({wanted}))
 
 
 def _bytes(value: object) -> Any:
@@ -253,7 +268,7 @@ def _number(wanted: type) -> Codec[Any]:
             raise BadValue(f"expected {wanted.__name__}, not {type(value).__name__}")
         return wanted(value)
 
-    return Codec(convert, convert)
+    return PlainCodec(convert, convert, frozenset({wanted}))
 
 
 def _text(wanted: type, write: Convert, parse: Convert) -> Codec[Any]:
@@ -272,8 +287,10 @@ def _literal(choices: tuple[object, ...]) -> Codec[Any]:
 def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[Any]:
     if len(choices) == 2 and NoneType in get_args(hint):
         some = choices[1 - get_args(hint).index(NoneType)]
-        return Codec(
-            lambda it: None if it is None else some.encode(it), lambda it: None if it is None else some.decode(it)
+        return PlainCodec(
+            lambda it: None if it is None else some.encode(it),
+            lambda it: None if it is None else some.decode(it),
+            _plain_types(some) | {NoneType},
         )
 
     def decode(value: object) -> Any:
@@ -345,8 +362,10 @@ def _tuple(parts: list[Codec[Any]]) -> Codec[Any]:
 
 
 def _collection(wanted: type, item: Codec[Any]) -> Codec[Any]:
+    plain = _plain_types(item)
+
     def each(convert: Convert, values: Any) -> list[Any]:
-        return [_part("[{}]", at, convert, value) for at, value in enumerate(values)]
+        return [it if type(it) in plain else _part("[{}]", at, convert, it) for at, it in enumerate(values)]
 
     def encode(values: object) -> list[Any]:
         items = each(item.encode, _expect(wanted, values))
@@ -356,14 +375,22 @@ def _collection(wanted: type, item: Codec[Any]) -> Codec[Any]:
 
 
 def _dict(key: Codec[Any], value: Codec[Any]) -> Codec[Any]:
+    plain_keys = _plain_types(key)
+    plain_values = _plain_types(value)
+
     def each(of_key: Convert, of_value: Convert, pairs: object) -> dict[Any, Any]:
-        return {of_key(name): _part("[{!r:.64}]", name, of_value, it) for name, it in _expect(dict, pairs).items()}
+        converted = {}
+        for name, part in _expect(dict, pairs).items():
+            new_name = name if type(name) in plain_keys else of_key(name)
+            converted[new_name] = part if type(part) in plain_values else _part("[{!r:.64}]", name, of_value, part)
+        return converted
 
     return Codec(lambda it: each(key.encode, value.encode, it), lambda it: each(key.decode, value.decode, it))
 
 
 def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
     fields: dict[str, Codec[Any]] = {}
+    plain: dict[str, frozenset[type]] = {}
     record = describe(cls)
     assert record is not None
     outside_init = {it.name for it in dataclasses.fields(cls) if not it.init}
@@ -372,7 +399,11 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
     def encode(state: object) -> dict[str, Any]:
         if type(state) is not cls:
             raise BadValue(f"expected {cls.__name__}, not {type(state).__name__}")
-        row = {name: _part(".{}", name, codec.encode, getattr(state, name)) for name, codec in fields.items()}
+
+        row = {}
+        for name, plain_types in plain.items():
+            value = getattr(state, name)
+            row[name] = value if type(value) in plain_types else _part(".{}", name, fields[name].encode, value)
 
         # A misspelt field leaves the row unchanged, and an unchanged state is not read back. So look for one here.
         if record.has_new_attributes(state):
@@ -380,13 +411,20 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
         return row
 
     def decode(row: Any) -> Any:
-        if unknown := _expect(dict, row).keys() - fields.keys():
+        if not _expect(dict, row).keys() <= fields.keys():
             if not skips_unknown:
+                unknown = row.keys() - fields.keys()
                 raise UnknownField(f"{cls.__name__} has no field {min(unknown)!r:.64}")
             row = {name: value for name, value in row.items() if name in fields}
 
-        values = {name: _part(".{}", name, fields[name].decode, value) for name, value in row.items()}
-        later = {name: values.pop(name) for name in outside_init if name in values}
+        values = {}
+        later = {}
+        for name, value in row.items():
+            decoded = value if type(value) in plain[name] else _part(".{}", name, fields[name].decode, value)
+            if name in outside_init:
+                later[name] = decoded
+            else:
+                values[name] = decoded
 
         try:
             state = cls(**values)
@@ -406,6 +444,7 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
             fields[field.name] = _derive(with_field(hints[field.name], field.default if checks else None), deriving)
         except TypeError as error:
             raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
+        plain[field.name] = _plain_types(fields[field.name])
     return deriving.known[cls]
 
 
