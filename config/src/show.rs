@@ -80,7 +80,7 @@ impl Lease {
                 "lease.renew_after",
                 self.times.renew_after(self.allowance),
                 "lease.holder_lease / 3",
-                "an executor renews this long after its last grant, or up to a tenth of that earlier",
+                "an executor renews within this time after its last grant; in a small fleet, every 500ms",
             ),
             show(
                 "lease.attempt_deadline",

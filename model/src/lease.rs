@@ -174,25 +174,45 @@ impl HolderLease {
     }
 }
 
-/// When to renew a lease that ends at `deadline` (R11): after a third of the time that is left. Jitter shortens that
-/// wait by up to a tenth.
+/// The time between two renewals in a small fleet.
+pub const SHORTEST_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+/// A large fleet sends the leader one renewal in this time, unless its leases need more.
+const TIME_PER_RENEWAL: Duration = Duration::from_millis(10);
+
+/// How often the leader asks each of so many `executors` to renew.
+///
+/// An outage can begin just before a renewal, so a lease is sure to outlast only its length minus this time. But each
+/// renewal costs the leader a query, so a large fleet renews less often.
+#[must_use]
+pub fn renewal_interval(executors: usize) -> Duration {
+    let executors = u32::try_from(executors).unwrap_or(u32::MAX);
+    (TIME_PER_RENEWAL * executors).max(SHORTEST_RENEWAL_INTERVAL)
+}
+
+/// How long to wait before the renewal of a lease that has `left` to run (R11). That is the time that the grant has
+/// `asked` for, but at most a third of `left`.
+#[must_use]
+pub fn renewal_wait(left: Duration, asked: Option<Duration>) -> Duration {
+    let third = left / 3;
+    asked.map_or(third, |asked| asked.min(third))
+}
+
+/// When to renew: after `wait`, which jitter shortens by up to a tenth.
 ///
 /// Jitter never delays a renewal. A renewal also makes up for a lost push, and that must happen within a third of a
 /// lease.
 #[must_use]
-pub fn renew_at(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
-    let third = deadline.since(now) / 3;
-    now.plus(third - jitter.of(third / 10))
+pub fn renew_at(now: Tick, wait: Duration, jitter: Jitter) -> Tick {
+    now.plus(wait - jitter.of(wait / 10))
 }
 
-/// When to renew after an unscheduled call: at any time up to [`renew_at`].
+/// When to renew after an unscheduled call: at any time within `wait`.
 ///
 /// Whatever caused that call may have affected all executors at once. Without this spread, they would all renew at the
 /// same time from then on.
 #[must_use]
-pub fn spread_renewal(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
-    let third = deadline.since(now) / 3;
-    now.plus(third - jitter.of(third))
+pub fn spread_renewal(now: Tick, wait: Duration, jitter: Jitter) -> Tick {
+    now.plus(wait - jitter.of(wait))
 }
 
 /// How long one attempt to renew may take: a sixth of the lease, and at least `floor`.
@@ -335,7 +355,7 @@ impl LeaseTimes {
     /// How long after a grant the executor renews, at the latest.
     #[must_use]
     pub fn renew_after(&self, allowance: Allowance) -> Duration {
-        renew_at(Tick::ZERO, holder_deadline(Tick::ZERO, self.ttl, allowance), Jitter::NONE).since(Tick::ZERO)
+        renewal_wait(allowance.shorten(self.ttl.as_duration()), None)
     }
 
     /// How long one attempt to renew may take.

@@ -21,6 +21,7 @@ use crate::time::Ttl;
 use crate::timeline::Timeline;
 use crate::witness::Witnessing;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// `Register`: an executor joins the cluster. Repeating it with the same `executor` changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -177,6 +178,8 @@ pub struct Grant {
     pub set: ShardSet,
     /// The time to live of the lease, counted by the executor from before it asked.
     pub ttl: Ttl,
+    /// How soon the executor is to renew. It renews after a third of its lease if that is sooner, or if this is `None`.
+    pub renew_after: Option<Duration>,
     /// Numbers this manager's grants to this executor, from 1. The next renewal repeats it in [`Renewal::heard`].
     pub seq: GrantSeq,
     /// `None` if no quota is defined, the manager has no quotas, or the renewal had no report. The executor then treats
@@ -202,6 +205,7 @@ impl Grant {
         Self {
             set,
             ttl,
+            renew_after: None,
             seq,
             quotas: None,
             advice: None,

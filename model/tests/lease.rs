@@ -2,7 +2,7 @@
 
 use leasehold_model::lease::{
     Allowance, FIRST_PAUSE, HolderLease, Jitter, LONGEST_PAUSE, LeaseTimes, Profile, attempt_deadline,
-    granter_deadline, holder_deadline, renew_at, retry_pause,
+    granter_deadline, holder_deadline, renew_at, renewal_interval, renewal_wait, retry_pause,
 };
 use leasehold_model::{Tick, Ttl};
 use quickcheck::quickcheck;
@@ -137,7 +137,7 @@ quickcheck! {
     fn a_renewal_is_due_within_the_first_third_of_what_is_left(now: u64, left: u64, jitter: u16) -> bool {
         let now = Tick(now % (1 << 62));
         let left = Duration::from_nanos(left % (1 << 62));
-        let due = renew_at(now, now.plus(left), Jitter::new(jitter)).since(now);
+        let due = renew_at(now, renewal_wait(left, None), Jitter::new(jitter)).since(now);
         due <= left / 3 && due >= left / 3 - left / 30
     }
 
@@ -188,7 +188,7 @@ fn of_two_grants_the_one_noted_later_counts_and_sets_the_deadline() {
     assert_eq!(lease.deadline(), Tick(1_002_000));
     assert!(lease.is_live(Tick(1_001_999)));
     assert!(!lease.is_live(Tick(1_002_000)));
-    assert_eq!(renew_at(Tick(2_000), lease.deadline(), Jitter::NONE), Tick(2_000 + 333_333));
+    assert_eq!(renewal_wait(lease.deadline().since(Tick(2_000)), None), Duration::from_nanos(333_333));
 }
 
 /// R3: two managers may answer attempts that were noted at one instant, and nothing tells which is the newer one's.
@@ -220,8 +220,8 @@ fn arithmetic_stops_at_the_ends_of_the_clock() {
     assert_eq!(Tick(5).since(Tick::NEVER), Duration::ZERO);
     assert_eq!(ppm(0).shorten(Duration::MAX), Duration::from_nanos(u64::MAX));
     assert_eq!(Jitter::MOST.of(Duration::MAX), Duration::from_nanos(u64::MAX - (u64::MAX >> 16) - 1));
-    assert_eq!(renew_at(Tick::NEVER, Tick::NEVER, Jitter::MOST), Tick::NEVER);
-    assert_eq!(renew_at(Tick(9), Tick::ZERO, Jitter::MOST), Tick(9), "a lease that is over is renewed at once");
+    assert_eq!(renew_at(Tick::NEVER, Duration::MAX, Jitter::MOST), Tick::NEVER);
+    assert_eq!(renewal_wait(Duration::ZERO, Some(SECOND)), Duration::ZERO, "a lease that is over is renewed at once");
     assert_eq!(retry_pause(u32::MAX, Duration::MAX, Jitter::NONE), LONGEST_PAUSE);
     let longest = Duration::from_millis(u64::MAX);
     assert!(LeaseTimes::new(longest, SECOND).is_err());
@@ -232,11 +232,18 @@ fn arithmetic_stops_at_the_ends_of_the_clock() {
 /// R11.
 #[test]
 fn a_renewal_is_due_when_a_third_of_the_time_left_has_passed_or_a_little_earlier() {
-    let (now, end) = (Tick(1_000), Tick(1_000 + 60_000_000_000));
-    assert_eq!(renew_at(now, end, Jitter::NONE), Tick(1_000 + 20_000_000_000));
-    assert_eq!(renew_at(now, end, Jitter::new(1 << 15)), Tick(1_000 + 19_000_000_000));
-    assert!(renew_at(now, end, Jitter::MOST) < Tick(1_000 + 18_001_000_000));
-    assert!(renew_at(now, end, Jitter::MOST) > Tick(1_000 + 18_000_000_000));
+    let now = Tick(1_000);
+    let wait = renewal_wait(60 * SECOND, None);
+    assert_eq!(renew_at(now, wait, Jitter::NONE), Tick(1_000 + 20_000_000_000));
+    assert_eq!(renew_at(now, wait, Jitter::new(1 << 15)), Tick(1_000 + 19_000_000_000));
+    assert!(renew_at(now, wait, Jitter::MOST) < Tick(1_000 + 18_001_000_000));
+    assert!(renew_at(now, wait, Jitter::MOST) > Tick(1_000 + 18_000_000_000));
+}
+
+#[test]
+fn a_fleet_renews_every_half_second_until_that_makes_100_renewals_a_second() {
+    let intervals = [0, 3, 50, 51, 300, 50_000].map(|executors| renewal_interval(executors).as_millis());
+    assert_eq!(intervals, [500, 500, 500, 510, 3_000, 500_000]);
 }
 
 /// R13.

@@ -118,6 +118,7 @@ fn a_lease_travels_as_a_signed_number_of_milliseconds_only() {
     let fields: Vec<_> = grant.field.iter().map(|field| format!("{} {}", field.name(), field_type(field))).collect();
     let others = [
         "advice leasehold.v1.Advice",
+        "renew_after_ms uint32",
         "witnessing leasehold.v1.Witnessing",
         "keep_only bool",
         "timeline leasehold.v1.Timeline",

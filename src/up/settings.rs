@@ -13,6 +13,7 @@ use crate::unit::{HungAfter, Settings, StopTimes, UNIT_DEFAULTS, find_program};
 use clap::builder::BoolishValueParser;
 use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration, typed};
 use leasehold_hold::unit_folders::UnitFolders;
+use leasehold_model::lease::Profile;
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::ClusterValues;
 use std::ffi::OsString;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The settings that the manual recommends, beyond [`UNIT_DEFAULTS`].
+/// The settings that the manual recommends for any manager. [`defaults_of_lease`] then fits the times to the lease.
 const RECOMMENDED: [(&str, &str); 5] = [
     ("lease.profile", "lan"),
     ("store.request_timeout", "2s"),
@@ -29,6 +30,10 @@ const RECOMMENDED: [(&str, &str); 5] = [
     ("leadership.leader_lease_ttl", "5s"),
     ("leadership.standby_grpc", "redirect"),
 ];
+/// The length of a lease, unless the user sets one or chooses another profile.
+const LEASE: Duration = Duration::from_secs(9);
+/// A manager uses this floor only to refuse short leases. This value admits those of 3 s without a warning.
+const CALL_DEADLINE_FLOOR: (&str, &str) = ("lease.call_deadline_floor", "500ms");
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
 /// The lower bound of the manager's `limits.connections`. The gateway and the manager share that key. An operator
@@ -211,6 +216,7 @@ impl Options {
 
         let mut settings = Settings::new("up", sources);
         settings.set_defaults(RECOMMENDED);
+        settings.set_defaults([CALL_DEADLINE_FLOOR]);
         settings.set_defaults(UNIT_DEFAULTS);
         settings.set_defaults([("store.url", store)]);
         for (key, name) in secret::TOKENS {
@@ -244,9 +250,11 @@ impl Plan {
         options.check_name()?;
         let mut settings = options.settings(sources, &store, times, folder);
 
-        // The configuration is loaded twice. The first load gives the cluster's name, which is needed to set up access
-        // to the database and then to find the unit's address (`Place`).
-        let first_load = named(settings.load(&[])?)?;
+        // The configuration is loaded twice. The first load gives the length of a lease and the cluster's name. That
+        // name is needed to set up access to the database, and then to find the unit's address (`Place`).
+        let first_load = settings.load(&[])?;
+        settings.set_defaults(defaults_of_lease(&first_load));
+        let first_load = named(first_load)?;
         check_built_in(&first_load)?;
         let cluster = first_load.cluster;
         let values = secret::values(&store, &cluster)?;
@@ -354,6 +362,25 @@ fn managers_to_dial(manager: &ManagerConfig, place: &Place) -> Result<String, Fa
     }
 }
 
+/// The length of a lease, and the defaults that follow from it.
+///
+/// The leadership lasts for less than half of a lease. So a lost leader is replaced before the other units' leases end,
+/// and one setting gives a quicker takeover.
+fn defaults_of_lease(loaded: &Loaded<ManagerConfig>) -> [(&'static str, String); 3] {
+    let configured = &loaded.config.lease;
+    let is_chosen = loaded.is_set("lease.duration") || configured.profile != Profile::Lan;
+    let lease = if is_chosen { configured.times.ttl().as_duration() } else { LEASE };
+
+    let leadership_s = (lease.as_secs().saturating_sub(1) / 2).clamp(2, 5);
+    let leadership = Duration::from_secs(leadership_s);
+    let request_timeout = (leadership / 2).min(Duration::from_secs(2));
+    [
+        ("lease.duration", show_duration(lease)),
+        ("leadership.leader_lease_ttl", show_duration(leadership)),
+        ("store.request_timeout", show_duration(request_timeout)),
+    ]
+}
+
 /// The defaults that follow from a unit's place.
 fn defaults_of_place(place: &Place) -> Vec<(&'static str, String)> {
     let (grpc, address) = place.port(MANAGER_GRPC);
@@ -372,18 +399,11 @@ fn defaults_of_place(place: &Place) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
 
     #[test]
-    fn u2_the_settings_of_up_are_those_that_the_manual_recommends() {
-        let page = |path| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
-        let reference = page("docs/reference/up.md");
-        let section = reference.split_once("# Settings of `up`").unwrap().1;
-        let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
-        let cells = rows.skip(2).map(|row| Vec::from_iter(row.split('|').map(|cell| cell.trim().trim_matches('`'))));
-        let listed = BTreeMap::from_iter(cells.map(|cells| (cells[1], cells[2])));
-        assert_eq!(listed, BTreeMap::from_iter(RECOMMENDED.into_iter().chain(UNIT_DEFAULTS)));
-        let guide = page("docs/run/separate-processes.md").replace('"', "");
+    fn u2_up_begins_with_the_settings_that_the_manual_recommends_for_managers() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/run/separate-processes.md");
+        let guide = std::fs::read_to_string(path).unwrap().replace('"', "");
         for (key, value) in RECOMMENDED {
             assert!(
                 guide.contains(&format!("\n{key} = {value}\n")),

@@ -64,6 +64,11 @@ pub async fn task_takeover() -> Result<Measured> {
     script(PYTHON, &["-B", "tests/system/up/takeover.py", "task_takeover_s"])
 }
 
+/// One of the figures of `lost_machines.py`. The baseline is the lease, or the number of stalls.
+pub async fn lost_machines(figure: &str) -> Result<Measured> {
+    script(PYTHON, &["-B", "tests/system/up/lost_machines.py", figure])
+}
+
 /// One of the figures of `objects/figures.py`, which may have been measured along with an earlier one.
 pub async fn objects(figure: &str) -> Result<Measured> {
     static LINES: Mutex<Vec<Value>> = Mutex::new(Vec::new());

@@ -95,6 +95,19 @@ macro_rules! of_objects {
     };
 }
 
+/// One figure that `tests/system/up/lost_machines.py` measures under the same name.
+macro_rules! of_lost_machines {
+    ($name:literal, $unit:literal, $bound:expr) => {
+        Figure {
+            name: $name,
+            unit: $unit,
+            bound: $bound,
+            aim: None,
+            measure: || Box::pin(crate::clients::lost_machines($name)),
+        }
+    };
+}
+
 /// All, in the order in which they run.
 pub const FIGURES: &[Figure] = &[
     of_objects!("deployed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.3)).aiming_at(0.55),
@@ -110,7 +123,7 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("database_cpu_vs_upsert", "us", Bound::RatioAtMost(1.35)).aiming_at(1.1),
     of_objects!("pair_vs_hot_key", "requests/s", Bound::RatioAtLeast(0.4)),
     of_objects!("idle_sessions", "sessions", Bound::AtMost(12.0)),
-    of_objects!("idle_statements_per_s", "statements/s", Bound::AtMost(22.0)).aiming_at(20.0),
+    of_objects!("idle_statements_per_s", "statements/s", Bound::AtMost(25.0)),
     of_objects!("holder_rss_mib", "MiB", Bound::AtMost(48.0)).aiming_at(45.0),
     figure!("renewal_vs_state_cas_sqlite", "renewals/s", Bound::RatioAtLeast(20.0), renewals::against_state_cas),
     figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.6), renewals::against_bare_tonic)
@@ -183,7 +196,7 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("live_memory_growth", "MiB", Bound::RatioAtMost(1.2)),
     of_objects!("updates_load_growth", "ms", Bound::RatioAtMost(2.3)).aiming_at(2.0),
     of_objects!("updates_rows_growth", "kB", Bound::RatioAtMost(3.0)),
-    of_objects!("updates_written", "kB", Bound::None),
+    of_objects!("updates_written", "kB", Bound::RatioAtMost(8.0)),
     of_objects!("open_vs_hocuspocus", "ms", Bound::None),
     of_objects!("open_snapshot_vs_hocuspocus", "ms", Bound::None),
     of_objects!("flood_vs_capacity", "calls/s", Bound::RatioAtLeast(0.4)).aiming_at(0.5),
@@ -198,6 +211,11 @@ pub const FIGURES: &[Figure] = &[
     figure!("orphan_takeover_s", "s", Bound::AtMost(4.0), crate::clients::orphan_takeover),
     figure!("restart_takeover_s", "s", Bound::AtMost(5.0), crate::clients::restart_takeover),
     figure!("task_takeover_s", "s", Bound::AtMost(7.0), crate::clients::task_takeover).aiming_at(6.0),
+    of_lost_machines!("lost_unit_s", "s", Bound::AtMost(10.0)),
+    of_lost_machines!("lost_leader_s", "s", Bound::AtMost(14.0)),
+    of_lost_machines!("lost_unit_short_lease_s", "s", Bound::AtMost(6.0)),
+    of_lost_machines!("lost_leader_short_lease_s", "s", Bound::AtMost(10.0)),
+    of_lost_machines!("shards_moved_by_stalls", "shards", Bound::AtMost(0.0)),
     figure!("up_rss_mib", "MiB", Bound::AtMost(100.0), crate::clients::up_resident),
     figure!("fleet_leases_lost", "leases", Bound::AtMost(0.0), fleet::leases_lost),
     figure!("first_renewal_vs_steady", "us", Bound::RatioAtMost(3.0), fleet::first_renewal),

@@ -29,7 +29,7 @@ def numbers(text: str) -> list[float]:
 def bounds_of_the_program() -> dict[str, Bound]:
     source = (ROOT / "tests/bench/figure.rs").read_text()
     bounds = {}
-    for entry in re.split(r'(?:figure|of_objects)!\(\s*"', source.partition("pub const FIGURES")[2])[1:]:
+    for entry in re.split(r'(?:figure|of_objects|of_lost_machines)!\(\s*"', source.partition("pub const FIGURES")[2])[1:]:
         limit = re.search(r"Bound::\w*At(Least|Most)\(([\d.]+)\)", entry)
         aim = re.search(r"\.aiming_at\(([\d.]+)\)", entry)
         if limit:

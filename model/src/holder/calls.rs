@@ -7,7 +7,9 @@ use crate::backoff;
 use crate::error::{CallError, Refusal};
 use crate::follow::ExecutorKind;
 use crate::ids::{GrantSeq, ManagerId, Revision};
-use crate::lease::{FIRST_PAUSE, attempt_deadline, holder_deadline, renew_at, retry_pause, spread_renewal};
+use crate::lease::{
+    FIRST_PAUSE, attempt_deadline, holder_deadline, renew_at, renewal_wait, retry_pause, spread_renewal,
+};
 use crate::program::is_wrong_program;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::account::Receipt;
@@ -249,7 +251,8 @@ impl Holder {
             self.call(now, out);
         } else if self.call.is_none() && (is_accepted || self.next_call.is_none()) {
             let schedule = if self.is_on_schedule { renew_at } else { spread_renewal };
-            let at = schedule(now, self.lease.deadline(), self.random.jitter());
+            let wait = renewal_wait(self.lease.deadline().since(now), grant.renew_after);
+            let at = schedule(now, wait, self.random.jitter());
             self.call_later(at.max(now.plus(LEAST_GAP)), out);
             self.is_on_schedule = true;
         }

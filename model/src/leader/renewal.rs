@@ -9,6 +9,7 @@ use super::{Confirmation, Effect, Leader, Note, Reply, RequestId, Waiting};
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
+use crate::lease::renewal_interval;
 use crate::protocol::{Grant, Renewal};
 use crate::set::Claim;
 use crate::time::Tick;
@@ -196,6 +197,7 @@ impl Leader {
         let grant = Grant {
             set: self.set_of(id),
             ttl,
+            renew_after: Some(renewal_interval(self.state.executors().len())),
             seq,
             quotas,
             advice: self.advice_for(id),

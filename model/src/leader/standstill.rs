@@ -11,7 +11,7 @@ impl Settings {
     /// A leader that has taken no step for longer than this was paused: half of the shortest lease.
     ///
     /// A running leader is never so late, because its timer fires every third of a lease. A shorter pause ends no
-    /// lease. An executor renews after a third of its lease, and an attempt takes at most a sixth, so it always has
+    /// lease. An executor renews within a third of its lease, and an attempt takes at most a sixth, so it always has
     /// half of its lease left.
     #[must_use]
     pub fn stands_still_after(&self) -> Duration {

@@ -3,10 +3,11 @@
 use super::bench::*;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::{Effect, Event, Purpose};
+use leasehold_model::protocol::Grant;
 use leasehold_model::refusal::{Credential, Mismatch};
 use leasehold_model::{ExecutorId, GrantSeq, ShardCount, ShardEpoch, ShardId, Tick, Ttl};
 
-fn timeout() -> Result<leasehold_model::protocol::Grant, CallError> {
+fn timeout() -> Result<Grant, CallError> {
     Err(CallError::Unknown("deadline".to_owned()))
 }
 
@@ -68,6 +69,18 @@ fn it_renews_when_a_third_of_the_time_left_has_passed_or_a_little_earlier() {
         let third = bench.holder.deadline().since(bench.now) / 3;
         let waits = bench.armed(Purpose::Call).since(bench.now);
         assert!(waits <= third && waits >= third * 9 / 10, "seed {seed}: {waits:?} of {third:?}");
+    }
+}
+
+#[test]
+fn it_renews_as_soon_as_the_grant_asks_but_never_after_a_third_of_the_lease() {
+    for asked in [ms(500), ms(3_600_000)] {
+        let mut bench = Bench::holding(&[]);
+        bench.fire(Purpose::Call);
+        bench.answer(Ok(Grant { renew_after: Some(asked), ..grant(2, set(M1, 10, &[])) }));
+        let expected = asked.min(bench.holder.deadline().since(bench.now) / 3);
+        let waits = bench.armed(Purpose::Call).since(bench.now);
+        assert!(waits <= expected && waits >= expected * 9 / 10, "{waits:?} of {expected:?}");
     }
 }
 

@@ -242,6 +242,19 @@ fn grants_that_a_slow_store_held_back_are_not_held_against_who_missed_them() {
     assert_eq!(*w.refusal(deaf), Refusal::Unheard, "grants in time are, for a lease");
 }
 
+#[test]
+fn a_grant_asks_for_renewals_every_half_second_and_less_often_in_a_large_fleet() {
+    let mut w = World::new(8);
+    let first = w.register(1);
+    assert_eq!(w.grant(first).renew_after, Some(Duration::from_millis(500)));
+
+    for n in 2..=100 {
+        w.register(n);
+    }
+    let renewal = w.renew(1);
+    assert_eq!(w.grant(renewal).renew_after, Some(Duration::from_secs(1)));
+}
+
 /// R46
 #[test]
 fn whoever_hears_its_grants_is_granted_for_ever() {

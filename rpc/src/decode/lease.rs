@@ -15,6 +15,7 @@ use leasehold_model::{
     Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
     ServiceName, ShardCount, ShardSet, StoreMark, Ttl, Version,
 };
+use std::time::Duration;
 
 fn set(wire: &wire::ShardSet) -> Decoded<ShardSet> {
     let manager = ManagerId::from_slice("manager_id", &wire.manager_id)?;
@@ -58,8 +59,13 @@ fn grant_fields(wire: wire::Grant) -> Decoded<Grant> {
     let witnessing = witness::witnessing(wire.witnessing, ttl).within("witnessing")?;
     let timeline = witness::optional_timeline(wire.timeline)?;
     let seq = seq(wire.seq)?;
+    let renew_after = match wire.renew_after_ms {
+        0 => None,
+        ms => Some(Duration::from_millis(ms.into())),
+    };
 
-    Ok(Grant { set, ttl, seq, quotas, advice, retries: wire.retries, witnessing, keep_only: wire.keep_only, timeline })
+    let wire::Grant { retries, keep_only, .. } = wire;
+    Ok(Grant { set, ttl, renew_after, seq, quotas, advice, retries, witnessing, keep_only, timeline })
 }
 
 /// `Register`.

@@ -31,6 +31,7 @@ pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
     Some(wire::Grant {
         set: Some(set(&grant.set)),
         ttl_ms,
+        renew_after_ms: u32::try_from(grant.renew_after.unwrap_or_default().as_millis()).unwrap_or(u32::MAX),
         seq: grant.seq.0,
         advice: grant.advice.as_ref().map(placement::advice),
         retries: grant.retries.clone(),

@@ -156,6 +156,7 @@ impl Make for Grant {
             timeline: maybe(g, timeline),
             set: set(g),
             ttl,
+            renew_after: maybe(g, |_| std::time::Duration::from_millis(any)),
             seq: GrantSeq(signed(g).max(1)),
             quotas: None,
             advice: maybe(g, advice),

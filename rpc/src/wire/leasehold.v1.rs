@@ -2356,6 +2356,9 @@ pub struct Grant {
     /// Absent if the host reports no progress.
     #[prost(message, optional, tag = "4")]
     pub advice: ::core::option::Option<Advice>,
+    /// The executor renews after this many milliseconds, or after a third of its lease if that is sooner or this is 0.
+    #[prost(uint32, tag = "5")]
+    pub renew_after_ms: u32,
     /// Absent from a manager of a release without witnesses. An executor takes no longer ttl from such a manager than that of
     /// its last grant with this field.
     #[prost(message, optional, tag = "30")]

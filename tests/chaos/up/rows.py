@@ -12,7 +12,7 @@ from testbed.paths import example
 from testbed.waiting import PATIENCE, wait_for
 
 # What `up` sets: leadership.leader_lease_ttl, and the lease of the profile `lan`.
-LEADERSHIP_TTL_S, LEASE_S = 5, 12
+LEADERSHIP_TTL_S, LEASE_S = 4, 9
 FAILOVER_S = LEADERSHIP_TTL_S + LEASE_S + 5
 APPLICATION_S = 3
 # Longer than a lease, and than several restarts.

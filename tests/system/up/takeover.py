@@ -13,12 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 from system.up.programs import APP, KEY, about, key_in, key_of
 from testbed.calls import call
-from testbed.clusters.units import SHARDS, LocalUnits, Unit
+from testbed.clusters.units import SHARDS, LocalUnits, Unit, Units
 from testbed.processes import Process, descendants
 from testbed.stores.postgres import postgres_server, postgres_url
 from testbed.waiting import wait_for
 
-ROUNDS, LEASE_S = 5, 12
+ROUNDS, LEASE_S = 5, 9
 # One key is called for so many of the unit's shards.
 SAMPLE_EVERY = 20
 POLL_S = 0.05
@@ -54,19 +54,33 @@ def start_task(units: LocalUnits, unit: Unit) -> None:
     unit.await_output("attempt 1 has counted")
 
 
+class Watch:
+    """Calls some keys of one unit through another."""
+
+    def __init__(self, units: Units, unit: Unit) -> None:
+        self.other = next(it for it in units.running() if it is not unit)
+        self.old_pid = about(unit)["pid"]
+        shards = [it["shard"] for it in units.assignments() if it["address"] == unit.address("application")]
+        self.keys = [key_in({shard}, units.shards) for shard in shards[::SAMPLE_EVERY]]
+        assert self.keys and not any(map(self.is_taken_over, self.keys))
+
+    def is_taken_over(self, key: str) -> bool:
+        answer = call(self.other.public, f"GET /visits/{key}")
+        return answer.status == 200 and answer.value["pid"] != self.old_pid
+
+    def await_new_owner(self, key: str) -> None:
+        wait_for(f"a new owner of {key}", lambda: self.is_taken_over(key), POLL_S)
+
+    def await_new_owners(self) -> None:
+        with ThreadPoolExecutor(len(self.keys)) as threads:
+            list(threads.map(self.await_new_owner, self.keys))
+
+
 def measure(units: LocalUnits, figure: str) -> float:
     """The leader is hit, so an election is part of the time."""
     units.await_start(*(units.up(name, *WORDS, LEASEHOLD__REBALANCE__SETTLE=None) for name in "abc"))
     unit = units.leader()
-    other, old_pid = next(it for it in units.running() if it is not unit), about(unit)["pid"]
-    shards = [it["shard"] for it in units.assignments() if it["address"] == unit.address("application")]
-    keys = [key_in({shard}, units.shards) for shard in shards[::SAMPLE_EVERY]]
-
-    def is_taken_over(key: str) -> bool:
-        answer = call(other.public, f"GET /visits/{key}")
-        return answer.status == 200 and answer.value["pid"] != old_pid
-
-    assert keys and not any(map(is_taken_over, keys))
+    watch = Watch(units, unit)
     if figure == "task_takeover_s":
         start_task(units, unit)
     time.sleep(IDLE_S)
@@ -76,8 +90,7 @@ def measure(units: LocalUnits, figure: str) -> float:
         unit.kill()
     else:
         restart(units, unit)
-    with ThreadPoolExecutor(len(keys)) as threads:
-        list(threads.map(lambda key: wait_for(f"a new owner of {key}", lambda: is_taken_over(key), POLL_S), keys))
+    watch.await_new_owners()
     if figure == "task_takeover_s":
         began = time.monotonic()
         wait_for("the second attempt", lambda: has_second_attempt(units), POLL_S)

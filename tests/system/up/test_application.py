@@ -97,7 +97,7 @@ def test_u4_a_unit_stays_ready_without_the_database_and_the_leader(folder):
         unit = units.up("a", *KEY, *APP).await_ready()
         server.crash()
         wait_for("the leader to go", lambda: not unit.leads())
-        # The lease of 12 s ends meanwhile.
+        # The lease of 9 s ends meanwhile.
         assert not poll(lambda: not unit.is_ready(), 0.2, patience=15), unit.health()
         server.start()
         wait_for("a visit", lambda: unit.must_run() or call(unit.public, "GET /visits/ann").status == 200, 0.5)

@@ -26,7 +26,7 @@ def test_u6_the_listed_units_are_the_managers_and_witnesses_and_no_other_is(unit
     assert all(has_manager(it.await_ready()) for it in witnesses) and not has_manager(unit)
     wait_for("three managers", lambda: len(units.report("status")["managers"]) == 3, 0.2)
     status = units.report("status")
-    # The lease of witnesses is 6 s, and that of the profile is 12 s.
+    # The lease of witnesses is 6 s, and that without them is 9 s.
     assert status["notes"] == [] and 0 < status["executors"][0]["lease_remaining_ms"] <= 6000
 
 

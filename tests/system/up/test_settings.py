@@ -89,6 +89,22 @@ def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offli
     assert "up.toml" in settings["route.trust_key_header"][1]
 
 
+@pytest.mark.parametrize(
+    ("setting", "times"),
+    [
+        ("cluster.shard_count=5", ["9s", "4s", "2s"]),
+        ("lease.duration=5s", ["5s", "2s", "1s"]),
+        ("lease.duration=12s", ["12s", "5s", "2s"]),
+        ("lease.profile=fast", ["3s", "2s", "1s"]),
+        ("lease.profile=wan", ["1m", "5s", "2s"]),
+        ("leadership.leader_lease_ttl=6s", ["9s", "6s", "2s"]),
+    ],
+)
+def test_the_lease_is_9_s_and_the_times_of_the_leadership_follow_one_that_is_chosen(offline, setting, times):
+    settings = shown(offline, "--set", setting, "--log=error")
+    assert [settings[key][0] for key in ("lease.duration", "leadership.leader_lease_ttl", "store.request_timeout")] == times
+
+
 def test_u1_an_empty_variable_is_not_set(offline):
     names = re.findall(r"\[env:\s+(\w+)", offline.attempt("shard-manager", "up", "--help").stdout)
     empty = dict.fromkeys([*names, "LEASEHOLD_SECRET", "LEASEHOLD__LEASE__PROFILE"], "")

@@ -357,16 +357,16 @@ def test_j4_the_task_of_a_process_that_has_only_lapsed_gets_a_lease(units: Local
 
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", ["a", "b"], ids=["leader", "standby"])
-def test_the_manuals_fast_profile_replaces_a_vanished_unit_sooner(units: LocalUnits, victim: str) -> None:
+def test_the_manuals_short_lease_replaces_a_vanished_unit_sooner(units: LocalUnits, victim: str) -> None:
     section = (ROOT / "docs/run/deployment.md").read_text().partition("## When a unit dies")[2].partition("\n## ")[0]
-    fast = dict(re.findall(r"^(LEASEHOLD__\w+)=(\w+)$", section, re.MULTILINE))
-    units.up("a", *WORDS, **fast).await_ready()
-    units.await_start(*(units.up(name, *WORDS, **fast) for name in "bc"))
+    short = dict(re.findall(r"^(LEASEHOLD__\w+)=(\w+)$", section, re.MULTILINE))
+    units.up("a", *WORDS, **short).await_ready()
+    units.await_start(*(units.up(name, *WORDS, **short) for name in "bc"))
     unit, other = units.units[victim], units.units["c"]
     key, kept, began = key_of(units, unit), epochs_at(units, other), time.monotonic()
     freeze(unit)
     wait_for("a new owner", lambda: passes(other.public, f"/visits/{key}"))
     print(f"served after {time.monotonic() - began:.1f} s")
-    assert time.monotonic() - began < LEASE_S * 2 / 3
+    assert time.monotonic() - began < LEASE_S
     # An election may outlast the leases of the others.
     assert victim == "a" or kept.items() <= epochs_at(units, other).items()

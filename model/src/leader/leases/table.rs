@@ -80,7 +80,7 @@ impl Lease {
         self.deadline.max(self.ceiling)
     }
 
-    /// The length of its grants. The executor renews after a third of it.
+    /// The length of its grants. The executor renews within a third of it.
     pub const fn length(&self) -> Duration {
         self.length.as_duration()
     }
