@@ -112,8 +112,8 @@ impl Leadership {
         let bridged = lease.holder_lease() - lease.holder_lease() / 3;
         if failover > bridged && !reader.is_set(&crate::witness::MANAGERS) {
             reader.warnings.push(format!(
-                "a leader whose machine is lost is replaced within leadership.leader_lease_ttl + {} = {}; executors bridge {} (two \
-                 thirds of a lease): callers may notice. Set leader_lease_ttl lower or lease.duration higher",
+                "a leader whose machine is lost is replaced within leadership.leader_lease_ttl + {} = {}; the executors of a large \
+                 cluster bridge {} (two thirds of a lease): callers may notice. Set leader_lease_ttl lower or lease.duration higher",
                 show_duration(FAILOVER_MARGIN),
                 show_duration(failover),
                 show_duration(bridged),

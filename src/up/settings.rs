@@ -22,18 +22,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The settings that the manual recommends for any manager. [`defaults_of_lease`] then fits the times to the lease.
-const RECOMMENDED: [(&str, &str); 5] = [
-    ("lease.profile", "lan"),
-    ("store.request_timeout", "2s"),
-    ("leadership.standbys", "true"),
-    ("leadership.leader_lease_ttl", "5s"),
-    ("leadership.standby_grpc", "redirect"),
-];
+/// The settings that the manual recommends for any manager.
+const RECOMMENDED: [(&str, &str); 3] =
+    [("lease.profile", "lan"), ("leadership.standbys", "true"), ("leadership.standby_grpc", "redirect")];
 /// The length of a lease, unless the user sets one or chooses another profile.
 const LEASE: Duration = Duration::from_secs(9);
-/// A manager uses this floor only to refuse short leases. This value admits those of 3 s without a warning.
-const CALL_DEADLINE_FLOOR: (&str, &str) = ("lease.call_deadline_floor", "500ms");
+/// Timeouts that fit into a lease of 3 s and a leadership of 2 s, so that the user need not change them along with those.
+/// [`defaults_of_lease`] lengthens the second where it can.
+const SHORTEST_TIMEOUTS: [(&str, &str); 2] = [("lease.call_deadline_floor", "500ms"), ("store.request_timeout", "1s")];
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
 /// The lower bound of the manager's `limits.connections`. The gateway and the manager share that key. An operator
@@ -216,7 +212,7 @@ impl Options {
 
         let mut settings = Settings::new("up", sources);
         settings.set_defaults(RECOMMENDED);
-        settings.set_defaults([CALL_DEADLINE_FLOOR]);
+        settings.set_defaults(SHORTEST_TIMEOUTS);
         settings.set_defaults(UNIT_DEFAULTS);
         settings.set_defaults([("store.url", store)]);
         for (key, name) in secret::TOKENS {
@@ -371,8 +367,15 @@ fn defaults_of_lease(loaded: &Loaded<ManagerConfig>) -> [(&'static str, String);
     let is_chosen = loaded.is_set("lease.duration") || configured.profile != Profile::Lan;
     let lease = if is_chosen { configured.times.ttl().as_duration() } else { LEASE };
 
-    let leadership_s = (lease.as_secs().saturating_sub(1) / 2).clamp(2, 5);
-    let leadership = Duration::from_secs(leadership_s);
+    let mut leadership = Duration::from_secs((lease.as_secs().saturating_sub(1) / 2).clamp(2, 5));
+    if let Some(configured) = &loaded.config.leadership {
+        leadership = if loaded.is_set("leadership.leader_lease_ttl") {
+            configured.lease_ttl
+        } else {
+            leadership.max(2 * configured.etcd.request_timeout)
+        };
+    }
+
     let request_timeout = (leadership / 2).min(Duration::from_secs(2));
     [
         ("lease.duration", show_duration(lease)),

@@ -34,6 +34,7 @@ use crate::labels::Outcome;
 use crate::lease_key::{key_hash, same_hash};
 use crate::quotas::{QuotaKeeper, Quotas};
 use crate::supervision::{self, Kind};
+use crate::throttle::Throttle;
 use actix::{
     Actor, ActorContext, ActorFutureExt, ActorStreamExt, Addr, AsyncContext, Context, Handler, Message, MessageResult,
     SpawnHandle, WrapFuture, WrapStream,
@@ -135,6 +136,7 @@ pub struct LeaseHolder {
     /// The latest call to the manager.
     call: Option<SpawnHandle>,
     stream: Option<following::OpenStream>,
+    stream_failures: Throttle,
     /// Numbers the pushes for the core.
     pushes_received: u64,
     /// The core's answer to the push that is being handled.
@@ -173,6 +175,7 @@ impl LeaseHolder {
             timers: BTreeMap::new(),
             call: None,
             stream: None,
+            stream_failures: Throttle::default(),
             pushes_received: 0,
             push_answer: None,
             changes: ChangeLog::default(),

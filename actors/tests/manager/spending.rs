@@ -154,7 +154,7 @@ async fn case_55_a_freed_slot_wakes_the_next_without_a_call_to_the_manager() {
         assert!(began.elapsed() < 12 * SECOND);
         assert!(ends.windows(2).all(|pair| pair[1] - pair[0] == 20 * MS), "in order, one at a time, with no gap");
         let renewals = executor.renewals() - before;
-        assert!(renewals <= 18, "{renewals} renewals, of which about 11 are regular");
+        assert!(renewals <= 29, "{renewals} renewals, of which about 22 are regular");
     })
     .await;
 }

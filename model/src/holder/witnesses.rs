@@ -6,7 +6,7 @@
 use super::Holder;
 use super::event::{Effect, Note, Purpose, WitnessCall};
 use crate::ids::Address;
-use crate::lease::holder_deadline;
+use crate::lease::{SHORTEST_RENEWAL_INTERVAL, holder_deadline};
 use crate::protocol::Grant;
 use crate::time::Tick;
 use crate::witness::{ExtensionAnswer, ExtensionRequest, Terms, Witnessing};
@@ -169,6 +169,13 @@ impl Holder {
 
         let lease = extensions.terms.lease.as_duration();
         let left = self.lease.deadline().since(now);
+
+        // Only a small fleet renews this early in a lease. It keeps its pace, so a brief fault needs no witness.
+        let is_early = left > lease * 2 / 3 + SHORTEST_RENEWAL_INTERVAL;
+        if is_early && !extensions.is_riding {
+            return Some(SHORTEST_RENEWAL_INTERVAL);
+        }
+
         let has_leader = extensions.leader_at.is_some_and(|at| now.since(at) < lease);
         let (until_asked, longest) = match (extensions.is_riding, has_leader) {
             (false, _) => (left.saturating_sub(lease / 2), (left / 2).clamp(lease / 30, lease / 4)),

@@ -122,6 +122,15 @@ fn a_failed_renewal_is_tried_again_after_the_witnesses_were_asked_and_several_ti
 }
 
 #[test]
+fn a_renewal_that_fails_early_in_the_lease_is_repeated_before_any_witness_is_asked() {
+    let mut bench = Bench::started();
+    bench.answer(Ok(Grant { renew_after: Some(ms(500)), ..witnessed(1, LIST) }));
+    bench.fire(Purpose::Call);
+    bench.refuse(Refusal::NotLeader { leader: None });
+    assert_eq!(bench.armed(Purpose::Call).since(bench.now), ms(500));
+}
+
+#[test]
 fn renewals_pause_while_no_witness_knows_a_leader_and_resume_when_one_does() {
     let mut bench = waiting();
     let calls = ask(&mut bench);

@@ -28,8 +28,10 @@ impl Call for PageRead {
         rand::random()
     }
 
+    /// A page seldom fills its room, and a small document's load uses almost none. Counting all of it would make their
+    /// batches small. The price is that a batch of full pages has four times the usual bytes.
     fn bytes(&self) -> usize {
-        self.max_bytes
+        self.max_bytes / 4
     }
 
     fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer> {

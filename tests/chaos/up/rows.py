@@ -11,7 +11,7 @@ from testbed.clusters.units import Unit
 from testbed.paths import example
 from testbed.waiting import PATIENCE, wait_for
 
-# What `up` sets: leadership.leader_lease_ttl, and the lease of the profile `lan`.
+# What `up` sets: leadership.leader_lease_ttl, and lease.duration.
 LEADERSHIP_TTL_S, LEASE_S = 4, 9
 FAILOVER_S = LEADERSHIP_TTL_S + LEASE_S + 5
 APPLICATION_S = 3

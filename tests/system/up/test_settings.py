@@ -96,11 +96,13 @@ def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offli
         ("lease.duration=5s", ["5s", "2s", "1s"]),
         ("lease.duration=12s", ["12s", "5s", "2s"]),
         ("lease.profile=fast", ["3s", "2s", "1s"]),
-        ("lease.profile=wan", ["1m", "5s", "2s"]),
+        ("lease.profile=wan", ["60s", "5s", "2s"]),
         ("leadership.leader_lease_ttl=6s", ["9s", "6s", "2s"]),
+        ("leadership.leader_lease_ttl=2s", ["9s", "2s", "1s"]),
+        ("store.request_timeout=2500ms", ["9s", "5s", "2.5s"]),
     ],
 )
-def test_the_lease_is_9_s_and_the_times_of_the_leadership_follow_one_that_is_chosen(offline, setting, times):
+def test_the_lease_is_9_s_and_the_times_that_are_not_set_follow_those_that_are(offline, setting, times):
     settings = shown(offline, "--set", setting, "--log=error")
     assert [settings[key][0] for key in ("lease.duration", "leadership.leader_lease_ttl", "store.request_timeout")] == times
 

@@ -50,14 +50,20 @@ impl LeaseHolder {
         let opened = timed(within, async move { manager.follow_shards(Subscription { executor, lease_key }).await });
 
         // Apply each set as it comes. The fold's value says whether the stream has delivered any.
-        let ended = opened.try_flatten_stream().into_actor(self).fold(false, move |has_delivered, item, holder, ctx| {
-            let has_delivered = has_delivered || item.is_ok();
-            if let Err(error) = item.and_then(|push| holder.receive(push, ctx)) {
-                holder.tunnel.note_failure(&error);
-                tracing::warn!(%executor, %error, "the stream of shard sets failed; until it is back, renewals bring them");
-            }
-            actix::fut::ready(has_delivered)
-        });
+        let ended =
+            opened.try_flatten_stream().into_actor(self).fold(false, move |has_delivered, item, holder, ctx| {
+                let has_delivered = has_delivered || item.is_ok();
+                if let Err(error) = item.and_then(|push| holder.receive(push, ctx)) {
+                    holder.tunnel.note_failure(&error);
+                    if let Some(suppressed) = holder.stream_failures.admit(holder.clock.now()) {
+                        tracing::warn!(
+                            %executor, %error, suppressed,
+                            "the stream of shard sets failed; until it is back, renewals bring them"
+                        );
+                    }
+                }
+                actix::fut::ready(has_delivered)
+            });
 
         ctx.spawn(ended.map(|has_delivered, holder, ctx| {
             // A cancelled stream may still end here, after its successor was opened.

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A renewal counts as missed when it is this late, or a sixth of a lease if that is less.
+/// Each executor renews within a third of its lease. A renewal counts as missed this long after that, or a sixth of a
+/// lease after it if that is less.
 const LATE: Duration = Duration::from_millis(500);
 
 /// The cluster at one moment.

@@ -222,7 +222,7 @@ impl Planner {
         self.alarms.earliest().min(self.loads.next_round(self.round())).min(self.grouping.next_alarm())
     }
 
-    /// The length of a round of load measurements. It equals the interval between renewals, because hosts report their
+    /// The length of a round of load measurements. It is the longest time between renewals, because hosts report their
     /// load with each renewal.
     fn round(&self) -> Duration {
         self.rules.lease / 3
