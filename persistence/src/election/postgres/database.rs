@@ -80,7 +80,7 @@ impl Database {
 
     /// How often an otherwise idle session must be used, so that the server does not end it after the ttl.
     pub fn renewal_pause(&self) -> Duration {
-        (self.ttl.as_duration() * 2 / 5).clamp(Duration::from_secs(1), Duration::from_secs(2))
+        (self.ttl.as_duration() / 2).clamp(Duration::from_secs(1), Duration::from_secs(2))
     }
 
     /// A new session.

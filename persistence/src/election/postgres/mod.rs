@@ -53,7 +53,7 @@ use uuid::Uuid;
 const POLL: Duration = Duration::from_millis(100);
 /// The pause between two looks while no takeover is likely: this standby has a stream from the leader, and the leader's
 /// heartbeats are on time.
-const CALM_POLL: Duration = Duration::from_millis(500);
+const CALM_POLL: Duration = Duration::from_millis(1500);
 /// Heartbeats and grants confirm the leader's lock as a side effect. If neither has done so for this long, the leader
 /// confirms the lock with a separate query.
 const LEADER_POLL: Duration = Duration::from_secs(1);
