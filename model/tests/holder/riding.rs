@@ -113,6 +113,7 @@ fn w1_answers_count_only_under_the_list_of_the_last_grant() {
 #[test]
 fn a_failed_renewal_is_tried_again_after_the_witnesses_were_asked_and_several_times_before_the_lease_ends() {
     let mut bench = waiting();
+    bench.wait(bench.holder.deadline().since(bench.now).saturating_sub(ms(4000)));
     for _ in 0..3 {
         bench.refuse(Refusal::NotLeader { leader: None });
         let left = bench.holder.deadline().since(bench.armed(Purpose::Call));

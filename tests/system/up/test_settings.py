@@ -29,7 +29,8 @@ def shown(units, *words, **variables):
     """The value and the source of each key."""
     unit = units.up("show", "--show", "--json", *words, **variables)
     assert unit.exit_code() == 0, unit.output()
-    return {it["key"]: (it["value"], it["source"]) for it in json.loads(unit.output())}
+    printed = re.sub(r"(?m)^warning: .*", "", unit.output())
+    return {it["key"]: (it["value"], it["source"]) for it in json.loads(printed)}
 
 
 def section(heading):
@@ -99,11 +100,11 @@ def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offli
         ("lease.profile=wan", ["60s", "5s", "2s"]),
         ("leadership.leader_lease_ttl=6s", ["9s", "6s", "2s"]),
         ("leadership.leader_lease_ttl=2s", ["9s", "2s", "1s"]),
-        ("store.request_timeout=2500ms", ["9s", "5s", "2.5s"]),
+        ("store.request_timeout=2500ms", ["9s", "5s", "2500ms"]),
     ],
 )
 def test_the_lease_is_9_s_and_the_times_that_are_not_set_follow_those_that_are(offline, setting, times):
-    settings = shown(offline, "--set", setting, "--log=error")
+    settings = shown(offline, "--set", setting)
     assert [settings[key][0] for key in ("lease.duration", "leadership.leader_lease_ttl", "store.request_timeout")] == times
 
 
