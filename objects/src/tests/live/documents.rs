@@ -294,7 +294,7 @@ async fn store_essay(size: usize) -> TestService {
     let test = Service::new("test").object::<Essay>().test().await.unwrap();
     let fill = move |essay: &Instance<Steady>| {
         essay.model().size = size;
-        essay.store(&vec![0; size]);
+        essay.store(vec![0; size]);
     };
     test.client().live::<Steady>("a").with(fill).await.unwrap();
     test
@@ -303,7 +303,7 @@ async fn store_essay(size: usize) -> TestService {
 async fn save_keystrokes(test: &TestService, count: usize) {
     let store = move |essay: &Instance<Steady>| {
         for _ in 0..count {
-            essay.store(&KEYSTROKE);
+            essay.store(KEYSTROKE);
         }
     };
     test.client().live::<Steady>("a").with(store).await.unwrap();
