@@ -7,7 +7,7 @@ from testbed.paths import ROOT
 
 NUMBER = r"\d+(?:,\d{3})*(?:\.\d+)?"
 # The page says that these miss their bounds, and `make bench` fails for them.
-KNOWN_MISSES = {"table_write_vs_transaction", "idle_statements_per_s"}
+KNOWN_MISSES = {"table_write_vs_transaction"}
 
 
 class Bound(NamedTuple):
