@@ -69,7 +69,8 @@ def test_k2_a_value_that_the_database_refuses_fails_only_its_key(fresh: Cluster,
     )
     with fresh.writers_blocked():
         turns = {key: app.begin(key, key, add=1, once="r") for key in keys}
-    assert answer(turns.pop("bad")).error == (500, "INVALID_STATE")
+    expected = (409, "CONSTRAINT_VIOLATED") if store == "postgres" else (500, "INVALID_STATE")
+    assert answer(turns.pop("bad")).error == expected
     assert {answer(it).value["n"] for it in turns.values()} == {1}
     assert (app.n("bad"), fresh.sql("SELECT key FROM results WHERE key = 'bad'")) == (0, [])
 
