@@ -60,8 +60,17 @@ def test_u5_the_stop_of_the_only_unit_does_not_wait_for_a_tab_that_connects_agai
         unit.signal(signal.SIGTERM)
         await_going_away(tab)
 
-    with pytest.raises(InvalidStatus, match="503"):
-        open_tab(unit, "a")
+    def is_refused():
+        """Until its executor has left, Rust accepts the upgrade and then closes the socket."""
+        try:
+            with open_tab(unit, "a") as again:
+                await_going_away(again)
+        except InvalidStatus as refusal:
+            assert refusal.response.status_code == 503
+            return True
+        return False
+
+    wait_for("the tab to be refused", is_refused)
     assert unit.exit_code() == 0
     assert "outlasted" not in unit.output()
 
