@@ -71,7 +71,7 @@ EXECUTORS ?= 10
 replay: ## place shards by load; TRACE=FILE, steady or jump; EXECUTORS=10
 	@$(CARGO) run --quiet --locked --profile model --package leasehold-replay -- "$$TRACE" "$(EXECUTORS)"
 
-## Packages, in target/dist (docs/installation.md)
+## Packages, in target/dist (docs/start/quickstart.md)
 
 wheel: ## the Python wheel, with both binaries
 	$(if $(BIN),,$(STEP) protoc)

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds container images without a base image or a daemon: `image.sh [ARCH...]`. See docs/installation.md.
+# Builds container images without a base image or a daemon: `image.sh [ARCH...]`. See docs/start/quickstart.md.
 set -eu
 cd "$(dirname "$0")/.."
 export LEASEHOLD_PROFILE="${LEASEHOLD_PROFILE:-shipped}"

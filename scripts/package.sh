@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the Debian package in target/dist: `package.sh [ARCH...]`. See docs/installation.md.
+# Builds the Debian package in target/dist: `package.sh [ARCH...]`. See docs/start/quickstart.md.
 set -eu
 cd "$(dirname "$0")/.."
 . scripts/dist-common.sh

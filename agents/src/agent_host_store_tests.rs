@@ -28,7 +28,7 @@ fn a_fenced_append_stops_the_agent_tells_the_lease_holder_and_latches() {
     });
 }
 
-/// docs/stores.md, "Redis": what was lost stays lost, and the agent goes on.
+/// docs/deploy/database.md, "Redis": what was lost stays lost, and the agent goes on.
 #[test]
 fn an_agent_goes_on_after_a_failover_that_lost_its_newest_entry() {
     paused(async {

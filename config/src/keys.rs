@@ -100,7 +100,7 @@ key!(
     "store.url",
     Kind::SharedStorage("PATH"),
     "sqlite:leasehold-data/manager.db",
-    "Where the manager keeps its state; see docs/stores.md, also for passwords."
+    "Where the manager keeps its state; see docs/deploy/database.md, also for passwords."
 );
 key!(
     REQUEST_TIMEOUT,
@@ -288,7 +288,7 @@ key!(
     "bridge.apps",
     Kind::Apps,
     unset "none" e.g. "cart=http://127.0.0.1:9000",
-    "Agent types whose behaviour is an application, called over HTTP or HTTPS (docs/bridge.md)."
+    "Agent types whose behaviour is an application, called over HTTP or HTTPS (docs/agents/reference.md)."
 );
 key!(
     BRIDGE_CA_FILE,
@@ -316,7 +316,7 @@ key!(
     "oplog.url",
     Kind::Storage("DIR"),
     "sqlite:leasehold-data/oplogs",
-    "The oplog store, which all executors must share; see docs/stores.md. sqlite: works on one machine only."
+    "The oplog store, which all executors must share; see docs/deploy/database.md. sqlite: works on one machine only."
 );
 key!(
     OPLOG_CA_FILE,

@@ -16,14 +16,14 @@ const WHOLE_NUMBERS: [&str; 3] = ["burst", "concurrency", "capacity"];
 /// The end of the manager's sample file.
 pub(crate) const SAMPLE: &str = r#"
 [quota]
-# Limits that all executors share, each under a name of your choice; see docs/quotas.md.
+# Limits that all executors share, each under a name of your choice; see docs/ownership/quotas.md.
 # A definition is applied when it has changed here. Until then, what `shard-manager quota set` stored counts.
 #api = { rate = "600/min", burst = 100 }
 #jobs = { concurrency = 20, linger = "30s" }
 #budget = { capacity = 5000, renews = "monthly", when_exhausted = "reject" }
 "#;
 
-/// The section about quotas in docs/configuration.md.
+/// The section about quotas in docs/reference/configuration.md.
 pub(crate) const REFERENCE: &str = "## Keys of `[quota.NAME]`
 
 A manager takes up to 100 such sections. `NAME` is 1 to 64 of letters, digits, `_` and `-`; in an environment variable it is read

@@ -1,4 +1,4 @@
-//! The tables of docs/configuration.md, made from the list of keys.
+//! The tables of docs/reference/configuration.md, made from the list of keys.
 
 use crate::key::{Default, Key};
 use crate::keys::{EXECUTOR, GATEWAY, MANAGER};
@@ -15,7 +15,7 @@ static PROCESSES: [(&str, &[&Key]); 3] = [("manager", MANAGER), ("executor", EXE
 /// processes.
 type Variants = Vec<(&'static str, &'static Key)>;
 
-/// Renders the tables of docs/configuration.md. Each key appears once, grouped by the processes that have it. The last
+/// Renders the tables of docs/reference/configuration.md. Each key appears once, grouped by the processes that have it. The last
 /// table has the times that are derived from each lease profile.
 #[must_use]
 pub fn render_reference() -> String {

@@ -19,7 +19,7 @@ pub struct ShownValue {
     pub source: String,
     /// Whether it follows from others and cannot be set.
     pub derived: bool,
-    /// What a derived value means. It is empty for a key, because docs/configuration.md explains those.
+    /// What a derived value means. It is empty for a key, because docs/reference/configuration.md explains those.
     pub note: String,
 }
 

@@ -81,8 +81,8 @@ fn the_sample_files_change_nothing_and_are_as_the_code_writes_them() {
 
 #[test]
 fn the_reference_lists_every_key_once_as_the_code_knows_it() {
-    let page = fs::read_to_string(in_repository("docs/configuration.md")).unwrap();
-    assert!(page.ends_with(&render_reference()), "`make fix` rewrites docs/configuration.md");
+    let page = fs::read_to_string(in_repository("docs/reference/configuration.md")).unwrap();
+    assert!(page.ends_with(&render_reference()), "`make fix` rewrites docs/reference/configuration.md");
     for key in ManagerConfig::keys().iter().chain(ExecutorConfig::keys()).chain(GatewayConfig::keys()) {
         assert_eq!(page.matches(&format!("| `{}` |", key.path)).count(), 1, "{}", key.path);
     }

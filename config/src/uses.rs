@@ -11,7 +11,7 @@ key!(
     "agents.uses",
     Kind::List,
     unset "no method reserves a quota" e.g. "counter.increment=api:1",
-    "What each call of a method reserves before it runs. Repeat a method for several quotas (docs/quotas.md)."
+    "What each call of a method reserves before it runs. Repeat a method for several quotas (docs/ownership/quotas.md)."
 );
 
 /// Reads the key, if it is among `known`.

@@ -1,5 +1,5 @@
 # High availability on your PostgreSQL: a leader and two standby managers, with their state and the oplogs there.
-# See docs/stores.md for what a failover of the database needs. A release of values-postgres.yaml can upgrade to this.
+# See docs/deploy/database.md for what a failover of the database needs. A release of values-postgres.yaml can upgrade to this.
 manager:
   replicas: 3
   config:

@@ -1,5 +1,5 @@
 # Recommended for your own service: three managers on your PostgreSQL that are also witnesses, and gateways that forward
-# to the service's pods. See docs/outages.md. deploy/kubernetes/example has such a service.
+# to the service's pods. See docs/operate/outages.md. deploy/kubernetes/example has such a service.
 # A release of values-service.yaml can upgrade to this.
 manager:
   replicas: 3

@@ -1,4 +1,4 @@
-# Prometheus alert rules; see docs/monitoring.md.
+# Prometheus alert rules; see docs/operate/runbook.md.
 # Scrape all processes of one cluster as one job whose name contains "leasehold".
 groups:
   - name: leasehold

@@ -1,4 +1,4 @@
-# Units with --peers, in place of deployment.yaml. See docs/run/deployment.md.
+# Units with --peers, in place of deployment.yaml. See docs/deploy/units.md.
 # The Secret `visits` has DATABASE_URL and LEASEHOLD_SECRET. Pods beyond the first three run no manager.
 # A StatefulSet starts a pod only when the last one of that name has ended. Never force-delete one.
 apiVersion: apps/v1
@@ -73,7 +73,7 @@ spec:
   selector: {matchLabels: {app: visits}}
 ---
 # Anyone reaches the public port. Only units and workers reach the private ones.
-# Istio's ambient mode reaches every port through 15008. There, also add the AuthorizationPolicy of docs/kubernetes.md.
+# Istio's ambient mode reaches every port through 15008. There, also add the AuthorizationPolicy of docs/deploy/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: visits}

@@ -8,7 +8,7 @@
 //!
 //! The answer's body is the agent's JSON and a newline. The headers `Leasehold-Shard`, `-Epoch`, `-Executor` and
 //! `-Replayed` say where it came from. Path segments are percent-decoded, so an id may contain `/` as `%2F`.
-//! docs/errors.md lists the errors.
+//! docs/reference/errors.md lists the errors.
 
 use super::problem::{EPOCH, EXECUTOR, Problem, REPLAYED, SHARD, Whereabouts};
 use crate::reservations::ReservationClient;

@@ -1,6 +1,6 @@
 //! Turns the gateway's errors into HTTP responses.
 //!
-//! A *problem* is an `application/problem+json` body (RFC 9457) with its status and headers. docs/errors.md is the
+//! A *problem* is an `application/problem+json` body (RFC 9457) with its status and headers. docs/reference/errors.md is the
 //! contract for its fields.
 
 pub(super) use crate::direct::hop::EXECUTOR;

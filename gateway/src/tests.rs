@@ -416,9 +416,9 @@ async fn unknown_paths_and_methods_are_problems_too() {
     assert_eq!((answer.status.as_u16(), answer.problem()["reason"].as_str()), (405, Some("METHOD_NOT_ALLOWED")));
 }
 
-/// The sections of `docs/errors.md` that are the gateway's own: reason, status, `Retry-After`, details.
+/// The sections of `docs/reference/errors.md` that are the gateway's own: reason, status, `Retry-After`, details.
 fn documented() -> Vec<(String, String)> {
-    let page = include_str!("../../docs/errors.md");
+    let page = include_str!("../../docs/reference/errors.md");
     let sections = page.split("\n## `").skip(1).filter_map(|section| section.split_once("`\n\n"));
     let ours = sections.filter(|(_, text)| text.starts_with("HTTP "));
     ours.map(|(reason, text)| (reason.to_owned(), text.lines().next().unwrap_or_default().to_owned())).collect()

@@ -4,7 +4,7 @@
 //! application sends *claims*, which list the shards that it has. Each answer lists the shards that it should have, and
 //! *promises* them for a time. A shard is released only once the application has let it go, or that time is over.
 //!
-//! docs/reference/holder.md describes the protocol. This crate is not a public API.
+//! docs/internals/holder.md describes the protocol. This crate is not a public API.
 //!
 //! ```text
 //! listener ─ greeted connections ─▶ session ◀─ callbacks ─ relay ◀─ leasehold-shards

@@ -1,4 +1,4 @@
-//! The lines of JSON that the holder and its application exchange. docs/reference/holder.md describes each field.
+//! The lines of JSON that the holder and its application exchange. docs/internals/holder.md describes each field.
 //!
 //! The application numbers its requests in `line`, and a reply names that number in `to`. The requests for objects are
 //! in `objects::protocol`.

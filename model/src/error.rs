@@ -1,7 +1,7 @@
 //! The errors of calls between processes. Each refusal carries the evidence for it, and tells the caller whether to
 //! retry.
 //!
-//! `rpc` maps each refusal to a gRPC status, and `docs/errors.md` has a section for each.
+//! `rpc` maps each refusal to a gRPC status, and `docs/reference/errors.md` has a section for each.
 
 use crate::ids::{Address, InvalidValue, Revision, ShardEpoch, ShardId};
 use crate::message::Owner;
@@ -351,7 +351,7 @@ impl CallError {
         matches!(self, Self::Unreachable(NotReached { barrier: Barrier::Certificate, .. }))
     }
 
-    /// The machine-readable reason, spelled the same on the wire, in metrics and in `docs/errors.md`.
+    /// The machine-readable reason, spelled the same on the wire, in metrics and in `docs/reference/errors.md`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {

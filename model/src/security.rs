@@ -1,4 +1,4 @@
-//! Where a process finds its certificates and tokens. See `docs/security.md`.
+//! Where a process finds its certificates and tokens. See `docs/deploy/security.md`.
 
 use std::path::PathBuf;
 

@@ -41,7 +41,7 @@ pub const PASSWORD_ADVICE: &str =
 
 /// The options of `join`, named as in the holder's `hello`. It has no `Debug`, since `store` may hold a password.
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "docs/reference/holder.md describes each")]
+#[allow(missing_docs, reason = "docs/internals/holder.md describes each")]
 pub struct JoinOptions {
     pub managers: String,
     pub cluster: String,
@@ -95,7 +95,7 @@ impl ServiceTls {
 
 /// The part of [`JoinOptions`] that a worker lacks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "docs/reference/holder.md describes each")]
+#[allow(missing_docs, reason = "docs/internals/holder.md describes each")]
 pub struct ExecutorOptions {
     pub address: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! Newtypes decode totally and never wrap; keys map to shards as docs/reference/routing.md says.
+//! Newtypes decode totally and never wrap; keys map to shards as docs/ownership/routing.md says.
 
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{LeaseKey, Owner, Route, RoutingTable, Weight};
@@ -327,7 +327,7 @@ fn holdings_are_empty_when_they_hold_nothing() {
 /// The vectors that other languages test against, as published.
 #[test]
 fn the_published_vectors_are_what_is_computed() {
-    let page = include_str!("../../docs/reference/routing.md");
+    let page = include_str!("../../docs/ownership/routing.md");
     assert!(page.contains(HASH_SCHEME));
     let rows: Vec<Vec<&str>> = page
         .lines()

@@ -1,4 +1,4 @@
-//! Durable state for each key of a service that holds shards, without fencing code. docs/build/rust-objects.md is the guide.
+//! Durable state for each key of a service that holds shards, without fencing code. docs/languages/rust.md is the guide.
 //!
 //! ```no_run
 //! use axum::extract::{Path, State};

@@ -67,7 +67,7 @@ impl fmt::Display for Warning {
             Self::SettingsUnreadable(why) => write!(
                 f,
                 "the server does not show its settings ({why}), so nobody has checked whether it keeps what it acknowledges and evicts \
-                 nothing; grant the right, or check by hand (docs/stores.md)"
+                 nothing; grant the right, or check by hand (docs/deploy/database.md)"
             ),
         }
     }

@@ -7,7 +7,7 @@ use leasehold_model::refusal::OUTCOME_UNKNOWN;
 use serde_json::{Value, json};
 
 /// The start of a problem's `type`. It is an identifier, not a link.
-pub const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
+pub const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/docs/reference/errors.md#";
 
 /// A response whose body has the standard fields and those of the object `fields`.
 pub fn response(status: StatusCode, reason: &str, detail: &str, mut fields: Value) -> Response<String> {

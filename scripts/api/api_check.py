@@ -1,4 +1,4 @@
-"""Writes the lists of the public API, or checks that they are up to date. See docs/reference/api.md."""
+"""Writes the lists of the public API, or checks that they are up to date. See docs/internals/releasing.md."""
 
 import argparse
 import difflib
@@ -27,7 +27,7 @@ def lists() -> dict[Path, str]:
     python = api_python.listing(ROOT / "clients/python/src")
     typescript = api_typescript.listing(ROOT / "clients/typescript", WORK / "typescript")
 
-    head = "Written by `make api`. See docs/reference/api.md.\n\n"
+    head = "Written by `make api`. See docs/internals/releasing.md.\n\n"
     return {
         LISTS / "rust.txt": f"// {head}{rust}",
         LISTS / "python.txt": f"# {head}{python}",

@@ -53,7 +53,7 @@
 //! | test a handler without a manager | [`testkit`] |
 //!
 //! A process can be paused between any check and its write. Only your storage can refuse that write: make it check
-//! [`Lease::epoch`], as `docs/build/fencing-recipes.md` shows.
+//! [`Lease::epoch`], as `docs/ownership/handlers.md` shows.
 
 mod assignment;
 mod builder;

@@ -133,7 +133,7 @@ impl NotMine {
         if let Refusal::WrongOwner { revision, .. } = *self.refusal { Some(revision.0) } else { None }
     }
 
-    /// The machine-readable reason, as listed in `docs/errors.md`.
+    /// The machine-readable reason, as listed in `docs/reference/errors.md`.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         self.refusal.reason()

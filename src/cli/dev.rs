@@ -47,7 +47,7 @@ pub struct DevOptions {
     /// Without an application: how many agent executors
     #[arg(long, default_value_t = 3, value_parser = number::<u8>(1, 16), conflicts_with = "service")]
     executors: u8,
-    /// Start no executors: you start your service yourself (docs/library.md, python.md, typescript.md)
+    /// Start no executors: you start your service yourself (docs/languages/rust.md, python.md, typescript.md)
     #[arg(long)]
     bare: bool,
     /// With --bare: send requests without a key to any executor of your service. The gateway's own routes get another port

@@ -1,4 +1,4 @@
-//! The operator's page, and the HTTP routes of a manager that report on the cluster. See `docs/run/page.md`.
+//! The operator's page, and the HTTP routes of a manager that report on the cluster. See `docs/operate/operations.md`.
 //!
 //! Every manager serves the page. The leader has the data, so a standby passes the page's requests on to it. The page
 //! gets most of its data from one event stream. `local` is a second server for the same page, which also shows objects.

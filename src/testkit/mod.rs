@@ -7,7 +7,7 @@
 //! | [`cluster`] | the same for stores of the manager's state |
 //! | [`history`] | checking that the answers which callers got fit one order of events |
 //!
-//! docs/agents/custom-stores.md is the guide for writing an oplog store, and `tests/backend` has a complete one. This
+//! docs/agents/reference.md is the guide for writing an oplog store, and `tests/backend` has a complete one. This
 //! is how the suite is run on a store:
 //!
 //! ```

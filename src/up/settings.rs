@@ -402,7 +402,7 @@ mod tests {
 
     #[test]
     fn u2_up_begins_with_the_settings_that_the_manual_recommends_for_managers() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/run/separate-processes.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/deploy/separate-processes.md");
         let guide = std::fs::read_to_string(path).unwrap().replace('"', "");
         for (key, value) in RECOMMENDED {
             assert!(

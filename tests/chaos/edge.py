@@ -2,7 +2,7 @@
 
 A gateway is killed. One is cut off from the manager until it is reaped, and one of its executors moves meanwhile. Then
 all three are restarted. Exit code 0: no caller saw an error in the planned changes, errors and waits in the others stayed
-within the bounds of `docs/tunnels.md`, every call counted once, and no lease was lost. Needs root.
+within the bounds of `docs/ownership/tunnels.md`, every call counted once, and no lease was lost. Needs root.
 """
 
 import collections
@@ -29,7 +29,7 @@ GATEWAYS = ("gateway-1", "gateway-2", "gateway-3")
 EDGES = tuple(f"edge-{number}" for number in range(1, 7))
 VIA = EDGES[::2]  # these cannot reach the manager either
 RATE = 200  # calls a second
-BOUND = 5.0  # seconds of errors or waiting after a tunnel is reset, as docs/tunnels.md says
+BOUND = 5.0  # seconds of errors or waiting after a tunnel is reset, as docs/ownership/tunnels.md says
 
 Times = collections.namedtuple("Times", "profile heartbeat liveness cut pause slack")
 FULL = Times(profile="lan", heartbeat=5, liveness=30, cut=40, pause=3, slack=0)

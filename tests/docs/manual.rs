@@ -17,7 +17,7 @@ fn the_quickstart_has_the_readmes_program_and_commands() {
 /// `make trial NAME=image`, `make trial NAME=kubernetes` and `make trial NAME=manual` run these files.
 #[test]
 fn the_deployment_guide_shows_the_files_of_deploy_up() {
-    let page = read("docs/run/deployment.md");
+    let page = read("docs/deploy/units.md");
     let samples = |language| page.split(language).skip(1).map(|rest| rest.split("```").next().unwrap());
     let shown: Vec<_> = ["```dockerfile\n", "```yaml\n", "```ini\n"].into_iter().flat_map(samples).collect();
     let names = ["Dockerfile", "compose.yaml", "deployment.yaml", "visits.service"];
@@ -43,9 +43,9 @@ fn assert_compiled(page: &str, file: &str) {
 fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
     let pages = ["calls", "entries", "messages", "tasks", "outputs", "alarms"]
         .map(|page| read(&format!("docs/build/{page}.md")));
-    let testing = read("docs/build/testing.md");
+    let testing = read("docs/objects/testing.md");
     let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
-    let rust = read("docs/build/rust-objects.md");
+    let rust = read("docs/languages/rust.md");
     for page in pages.iter().map(String::as_str).chain([testing, &rust]) {
         assert_compiled(page, "tests/system/objects/manual.rs");
     }
@@ -54,19 +54,19 @@ fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
 /// `tests/system/objects/test_manual_live.py` runs the samples in the other languages.
 #[test]
 fn the_rust_samples_of_live_objects_are_compiled() {
-    assert_compiled(&read("docs/build/live.md"), "tests/system/objects/manual_live.rs");
+    assert_compiled(&read("docs/live/rooms.md"), "tests/system/objects/manual_live.rs");
 }
 
 /// `tests/system/objects/test_manual_documents.py` runs the samples in the other languages.
 #[test]
 fn the_rust_samples_of_documents_are_compiled() {
-    assert_compiled(&read("docs/build/documents.md"), "tests/system/objects/manual_documents.rs");
+    assert_compiled(&read("docs/live/documents.md"), "tests/system/objects/manual_documents.rs");
 }
 
 /// `tests/system/objects/test_manual_tables.py` runs the samples in the other languages.
 #[test]
 fn the_rust_samples_of_tables_are_compiled() {
-    assert_compiled(&read("docs/build/tables.md"), "tests/system/objects/manual_tables.rs");
+    assert_compiled(&read("docs/objects/tables.md"), "tests/system/objects/manual_tables.rs");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn the_readmes_rust_is_a_part_of_the_first_service() {
 
 #[test]
 fn the_first_service_in_rust_is_the_example() {
-    let page = read("docs/library.md");
+    let page = read("docs/languages/rust.md");
     let sample = page.split("```rust\n").nth(1).unwrap().split("```").next().unwrap();
     assert!(read("examples/first-service.rs").ends_with(sample));
 }
@@ -118,12 +118,12 @@ fn every_sample_and_example_of_an_event_stream_turns_off_the_buffering_of_nginx(
 
 #[test]
 fn the_guide_for_separate_processes_starts_etcd_with_pre_vote() {
-    assert!(read("docs/run/separate-processes.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));
+    assert!(read("docs/deploy/separate-processes.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));
 }
 
 #[test]
 fn the_guides_passfile_has_a_line_for_each_host_of_its_urls() {
-    let page = read("docs/run/separate-processes.md");
+    let page = read("docs/deploy/separate-processes.md");
     let urls = page.split("postgres://leasehold@").skip(1);
     let hosts: Vec<_> = urls.flat_map(|rest| rest.split('/').next().unwrap().split(',')).collect();
     assert!(hosts.len() > 1, "{hosts:?}");
@@ -141,7 +141,7 @@ fn no_page_imports_generated_code_that_the_python_package_shadows() {
 
 #[test]
 fn the_page_on_agents_passes_its_type_to_an_executor() {
-    let page = read("docs/agents/overview.md");
+    let page = read("docs/agents/guide.md");
     assert!(page.contains("Arc::new(Door)") && page.contains("ExecutorProcess::from_loaded("));
 }
 
@@ -165,7 +165,7 @@ fn every_rule_that_a_comment_cites_is_defined() {
 fn every_message_in_the_tables_of_troubleshooting_is_in_the_source() {
     let sources = files(&[".rs", ".py", ".ts"]);
     let source: String = sources.iter().filter(|file| !file.contains("tests")).map(|file| read(file)).collect();
-    let page = read("docs/run/troubleshooting.md");
+    let page = read("docs/operate/runbook.md");
     let rows = page.split("\n\n").filter(|part| part.starts_with("| The message has |")).flat_map(str::lines);
     let mut messages: Vec<_> = rows.flat_map(|row| quoted(row.split(" | ").next().unwrap())).collect();
     assert!(messages.len() > 20, "{messages:?}");

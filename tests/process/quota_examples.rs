@@ -1,4 +1,4 @@
-//! The three examples of docs/quotas.md through a rolling restart of every process. The called server is the judge.
+//! The three examples of docs/ownership/quotas.md through a rolling restart of every process. The called server is the judge.
 
 use crate::processes::{PATIENCE, Process, free_address, wait_for};
 use crate::quota_kit::{exchange, wait_out_the_months_end};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-const MANUAL: &str = include_str!("../../docs/quotas.md");
+const MANUAL: &str = include_str!("../../docs/ownership/quotas.md");
 const JOBS: &str = "/v1/quotas/jobs/reservations";
 
 /// What the called server has seen.

@@ -1,4 +1,4 @@
-//! The PostgreSQL commands of docs/run/backup.md, on a manager's store.
+//! The PostgreSQL commands of docs/operate/backup.md, on a manager's store.
 
 use crate::processes::{Place, free_address, text};
 use leasehold_harness::Postgres;
@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 /// Runs the manual's block that has `program` and the managers' dump.
 fn manual(program: &str, place: &Place, server: &Postgres) -> Output {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/run/backup.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operate/backup.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2);
     let block = blocks.find(|block| block.contains(program) && block.contains("manager.dump")).unwrap();
     let lines: Vec<_> = block.lines().skip(1).collect();

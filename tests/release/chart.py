@@ -20,7 +20,7 @@ from testbed.waiting import eventually
 
 CHART = ROOT / "deploy/helm"
 EXAMPLE = ROOT / "deploy/kubernetes/example/visits.yaml"
-MANUAL = "docs/kubernetes.md"
+MANUAL = "docs/deploy/kubernetes.md"
 # Istio's ambient mode carries all traffic between the pods of its mesh through this port.
 MESH_PORT = 15008
 UNITS = (ROOT / "deploy/up/deployment.yaml", ROOT / "deploy/up/statefulset.yaml")
@@ -515,7 +515,7 @@ def check_chart(check):
 
     for file in UNITS:
         check_units(file)
-        check_drain(file, "docs/run/deployment.md")
+        check_drain(file, "docs/deploy/units.md")
     check_drain(EXAMPLE, MANUAL)
 
     check_policies_admit_the_mesh()

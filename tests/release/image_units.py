@@ -1,4 +1,4 @@
-"""Part of `make trial NAME=image`: the Dockerfile and the Compose file of docs/run/deployment.md, by that page's commands."""
+"""Part of `make trial NAME=image`: the Dockerfile and the Compose file of docs/deploy/units.md, by that page's commands."""
 
 import itertools
 import re
@@ -17,7 +17,7 @@ from testbed.pages import block
 from testbed.paths import ROOT
 from testbed.waiting import eventually, wait_for
 
-PAGE = "docs/run/deployment.md"
+PAGE = "docs/deploy/units.md"
 BALANCER = "127.0.0.1:8080"
 KEYS = [f"visitor-{number}" for number in range(30)]
 PAUSE_S = 0.02

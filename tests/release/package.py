@@ -22,9 +22,9 @@ def check_package(check):
     host = Host(check, 1)
     before = set(host.shell(FILES).splitlines())
 
-    say("install, and start as docs/installation.md says")
+    say("install, and start as docs/start/quickstart.md says")
     host.install()
-    [start] = [block for block in blocks("docs/installation.md") if "systemctl enable" in block[1]]
+    [start] = [block for block in blocks("docs/start/quickstart.md") if "systemctl enable" in block[1]]
     run_block(host.shell, *start)
     for page in host.shell(f"systemctl show --value --property=Documentation {UNITS}").split():
         host.shell(f"test -s {page.replace('file:', '')}")
@@ -39,8 +39,8 @@ def check_package(check):
     expect(host.shell(INCREMENT) == '{"value":2}\n', "the counter lost its value")
     expect(host.shell("find /srv -name '*.chunk'"), "nothing was archived")
 
-    say("the gateway's unit can read a token made as docs/security.md says")
-    run_block(host.shell, *blocks("docs/security.md")[0])
+    say("the gateway's unit can read a token made as docs/deploy/security.md says")
+    run_block(host.shell, *blocks("docs/deploy/security.md")[0])
     host.shell("""
         install -g leasehold -m 0640 caller.token /etc/leasehold/
         echo 'route.token_file = "/etc/leasehold/caller.token"' > /etc/leasehold/gateway.toml

@@ -1,4 +1,4 @@
-"""Does what README.md and docs/python.md tell a new user to do, outside the checkout and without Rust.
+"""Does what README.md and docs/languages/python.md tell a new user to do, outside the checkout and without Rust.
 
 `make trial NAME=wheel` runs it. Only the port differs from what is printed there. An argument names another wheel.
 """
@@ -95,13 +95,13 @@ def follow(page, check, environment):
 
 def check_wheel(folder, wheel=DOCUMENTED_WHEEL):
     environment = new_users_environment(folder)
-    install = "\n".join(takewhile(lambda it: "shard-manager" not in it, first_example("docs/python.md")[1]))
+    install = "\n".join(takewhile(lambda it: "shard-manager" not in it, first_example("docs/languages/python.md")[1]))
     assert DOCUMENTED_WHEEL in install, install
     shell(install.replace(DOCUMENTED_WHEEL, wheel).replace("CHECKOUT", f"'{ROOT}'"), folder, environment)
     notices.in_wheel(folder / "venv")
     with Check() as check:
         (check.folder / "venv").symlink_to(folder / "venv")
-        follow("docs/python.md", check, environment)
+        follow("docs/languages/python.md", check, environment)
     with Check() as check:
         follow("README.md", check, environment | {"PATH": f"{folder}/venv/bin:{environment['PATH']}"})
 

@@ -139,5 +139,5 @@ def the_limits_and_close_codes_are_those_of_the_table():
 
 
 def the_manual_lists_the_close_codes_of_the_table():
-    listed = re.findall(r"^\| (\d{4}) \|", (ROOT / "docs/build/live.md").read_text(), re.MULTILINE)
+    listed = re.findall(r"^\| (\d{4}) \|", (ROOT / "docs/live/rooms.md").read_text(), re.MULTILINE)
     assert set(map(int, listed)) == {row["value"][0] for name, row in TABLE.items() if name.startswith("close_")}

@@ -203,7 +203,7 @@ async def a_redirect_has_the_body_that_the_rust_library_sends(known):
         location = {"type": "location", "reason": "WRONG_OWNER", "message": "", "owner": owner}
         holder.send(location | {"to": (await holder.request("locate"))["line"]} | ({"revision": 0} if known else {}))
         assert json.loads((await refused).body) == {
-            "type": "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#wrong_owner",
+            "type": "https://github.com/leasehold/leasehold/blob/main/docs/reference/errors.md#wrong_owner",
             "title": "wrong owner",
             "status": 421,
             "detail": "shard 3 is owned by b at epoch 7; send the call to b:1",

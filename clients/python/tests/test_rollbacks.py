@@ -344,7 +344,7 @@ async def k11_a_migration_serves_plain_json_too_and_must_return_the_row():
 
 
 async def k11_the_manuals_rename_loses_no_write_while_two_releases_take_turns():
-    page, scope = (Path(__file__).parents[3] / "docs/build/object-types.md").read_text(), {}
+    page, scope = (Path(__file__).parents[3] / "docs/objects/types.md").read_text(), {}
     exec(re.search(r"def rename\([^`]+", page)[0], scope)
     releases = re.findall(r"\| `(name|title)` \| `(.+)` \|", page)
     row = {"name": ""}

@@ -14,7 +14,7 @@ from leasehold._core import process
 from leasehold.testkit import TestShards
 from support import Recorder
 
-VECTORS = json.loads((Path(__file__).parents[3] / "docs/hash-vectors.json").read_text())["vectors"]
+VECTORS = json.loads((Path(__file__).parents[3] / "docs/ownership/hash-vectors.json").read_text())["vectors"]
 
 
 @pytest.mark.parametrize("count", VECTORS[0]["shards"])

@@ -56,7 +56,7 @@ for (const [module, name, heading] of [
   ["fastify", "Fastify", "Fastify"],
 ]) {
   test(`${module}, set up as in the manual: orderly moves fail no POST of 100 kB, and double none`, async (t) => {
-    const [, setup] = readFileSync("docs/typescript.md", "utf8")
+    const [, setup] = readFileSync("docs/languages/typescript.md", "utf8")
       .split(`### ${heading}`)[1]
       .match(/```js\n(.*?)```/s);
     const source = `import ${name} from "${module}"; ${PRELUDE} ${JOIN_WITH_STORE} ${setup}`;

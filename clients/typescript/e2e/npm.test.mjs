@@ -44,7 +44,7 @@ test("U8: one command runs the manual's service from the tarball, and every coun
   project.run("npm", "init", "-y");
   project.run("npm", "install", "--no-audit", "--no-fund", ...tarballs);
   assertNoticesBesideBinaries(join(project.folder, "node_modules"));
-  const manual = readFileSync("docs/typescript.md", "utf8");
+  const manual = readFileSync("docs/languages/typescript.md", "utf8");
   writeFileSync(join(project.folder, "visits.mjs"), manual.match(/```js\n(.*?)```/s)[1]);
   const [command] = manual.match(/^npx shard-manager dev .* -- node visits\.mjs$/m);
   // The executors have sessions of their own, so only dev can end them after a failure.

@@ -8,7 +8,7 @@ import { decode, encode } from "#internal/core/wire";
 import { recorder } from "./support.js";
 
 test("keys have the shards of the published vectors, also those that are not ASCII", () => {
-  const file = readFileSync(new URL("../../../../docs/hash-vectors.json", import.meta.url), "utf8");
+  const file = readFileSync(new URL("../../../../docs/ownership/hash-vectors.json", import.meta.url), "utf8");
   const vectors: { key: string; shards: Record<string, number> }[] = JSON.parse(file).vectors;
   assert.ok(vectors.some(({ key }) => Buffer.byteLength(key) > key.length));
   for (const { key, shards } of vectors) {

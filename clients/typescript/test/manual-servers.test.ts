@@ -17,7 +17,7 @@ import { running } from "./chat.js";
 import { listening } from "./serving.js";
 import { gate } from "./support.js";
 
-const MANUAL = readFileSync(new URL("../../../../docs/typescript.md", import.meta.url), "utf8");
+const MANUAL = readFileSync(new URL("../../../../docs/languages/typescript.md", import.meta.url), "utf8");
 const CART = { tea: 2 };
 const express4: unknown = createRequire(import.meta.url)("express4");
 const AsyncFunction = (async () => {}).constructor as FunctionConstructor;

@@ -52,7 +52,7 @@ test("a redirect has the body that the Rust library sends", async (t) => {
   const holder = await new ScriptedHolder().listen(t);
   const shards = await holder.join({ handler: recorder().handler });
   const detail = "shard 0 is owned by b at epoch 7; send the call to b:1";
-  const type = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#wrong_owner";
+  const type = "https://github.com/leasehold/leasehold/blob/main/docs/reference/errors.md#wrong_owner";
   const problem = { type, title: "wrong owner", status: 421, detail, reason: "WRONG_OWNER" };
   let to = 0;
   for (const [id, revision] of [["c0de", 0], []]) {

@@ -1,4 +1,4 @@
-# The image of a Python service. Put the leasehold wheel beside this file. See docs/kubernetes.md.
+# The image of a Python service. Put the leasehold wheel beside this file. See docs/deploy/kubernetes.md.
 FROM python:3.11-slim
 
 # The wheel brings shard-executor, which holds the service's lease.

@@ -1,4 +1,4 @@
-# A service that holds shards, in the namespace of a release `leasehold` with values-service-ha.yaml. See docs/kubernetes.md.
+# A service that holds shards, in the namespace of a release `leasehold` with values-service-ha.yaml. See docs/deploy/kubernetes.md.
 # Callers need no Service of it: gateways dial the owner's IP address, whether its pod is ready or not.
 apiVersion: apps/v1
 kind: Deployment

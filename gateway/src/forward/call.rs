@@ -120,7 +120,7 @@ impl<'a> Forwarded<'a> {
     fn conceal(&mut self, error: CallError) -> CallError {
         let (cause, concealed) = match error {
             CallError::Refused(_) => return error,
-            // The caller still learns that credentials or a certificate were refused. docs/errors.md promises that, so
+            // The caller still learns that credentials or a certificate were refused. docs/reference/errors.md promises that, so
             // that an operator knows what to change.
             CallError::Unreachable(cause) => {
                 let why = match cause.barrier {

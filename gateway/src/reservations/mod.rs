@@ -1,4 +1,4 @@
-//! Quota reservations over HTTP, for programs that hold no shard. `docs/quotas.md` is the contract.
+//! Quota reservations over HTTP, for programs that hold no shard. `docs/ownership/quotas.md` is the contract.
 //!
 //! The leader stores the reservations and the gateway keeps nothing, so any gateway can close what another one opened.
 

@@ -1,4 +1,4 @@
-//! Parses the application's lines on the connection for objects. docs/reference/holder.md describes each field.
+//! Parses the application's lines on the connection for objects. docs/internals/holder.md describes each field.
 
 use super::ends::{self, Completed, CompletedFields, TriedFields};
 use crate::protocol::{Numbered, Reply, read};

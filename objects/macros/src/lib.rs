@@ -17,7 +17,7 @@ use proc_macro::TokenStream;
 use quote::quote;
 use syn::{Error, Item, ItemImpl};
 
-/// Declares a kind of object. Put it on an `impl` of the type of the state. docs/build/rust-objects.md is the guide.
+/// Declares a kind of object. Put it on an `impl` of the type of the state. docs/languages/rust.md is the guide.
 ///
 /// ```ignore
 /// #[object]

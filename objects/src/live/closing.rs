@@ -15,7 +15,7 @@ pub(crate) const MAX_REASON_BYTES: usize = 123;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Close {
-    /// The WebSocket close code. docs/build/live.md lists those of Leasehold.
+    /// The WebSocket close code. docs/live/rooms.md lists those of Leasehold.
     pub code: u16,
     /// For people.
     pub reason: String,

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 pub(crate) const SLICE: Duration = Duration::from_millis(20);
 
 /// A model that is made from updates, such as a document of Yrs, Automerge or Loro. Leasehold stores them, so it needs no
-/// `save`. docs/build/documents.md is the guide.
+/// `save`. docs/live/documents.md is the guide.
 ///
 /// Write `#[live(document)]` on its `impl Live`, and hand each new update to [`Instance::store`]. The stored updates are
 /// applied to the model that [`Live::load`] returns.

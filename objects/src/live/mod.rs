@@ -56,7 +56,7 @@ pub use subscription::Subscription;
 
 use crate::{Effects, MethodResult, Object, State};
 
-/// The model that the owner of a key keeps in memory while clients are connected. docs/build/live.md is the guide.
+/// The model that the owner of a key keeps in memory while clients are connected. docs/live/rooms.md is the guide.
 ///
 /// Put [`#[live]`](macro@crate::live) on the `impl`, and name the model in its kind's `#[object(live = MODEL)]`. Write the
 /// functions that return a future as `async fn`. The model is dropped when its instance ends.

@@ -149,7 +149,7 @@ impl Error {
         }
     }
 
-    /// The machine-readable reason, as listed in `docs/build/objects.md`.
+    /// The machine-readable reason, as listed in `docs/objects/methods.md`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         self.code_and_status().0

@@ -1,4 +1,4 @@
-//! TLS and tokens. `docs/security.md` describes them for operators.
+//! TLS and tokens. `docs/deploy/security.md` describes them for operators.
 //!
 //! A [`Security`] holds the credentials of one process and reloads them when their files change. Clients use it through
 //! [`Dialer::secured`](crate::channel::Dialer::secured). [`rules`] says who may call each route.

@@ -1,4 +1,4 @@
-//! Who may call each route. A test compares this with the routes that are served, and with `docs/security.md`.
+//! Who may call each route. A test compares this with the routes that are served, and with `docs/deploy/security.md`.
 
 use super::TokenKind;
 

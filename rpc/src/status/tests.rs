@@ -224,9 +224,9 @@ fn however_long_the_words_a_status_fits_the_headers() {
     assert!(size < 12 * 1024, "{size} bytes");
 }
 
-/// The sections of `docs/errors.md`: reason to its line of facts. Those that only HTTP knows are the gateway's.
+/// The sections of `docs/reference/errors.md`: reason to its line of facts. Those that only HTTP knows are the gateway's.
 fn sections() -> Vec<(String, String)> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/errors.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md");
     let doc = std::fs::read_to_string(path).unwrap();
     let mut lines = doc.lines();
     let mut sections = Vec::new();
@@ -281,8 +281,8 @@ fn every_reason_has_a_section_in_docs_errors_that_states_its_codes_and_details()
     let sections = sections();
     for (reason, error) in &expected {
         let section = sections.iter().find(|(found, _)| found == reason);
-        let (_, found) = section.unwrap_or_else(|| panic!("docs/errors.md has no section for {reason}"));
+        let (_, found) = section.unwrap_or_else(|| panic!("docs/reference/errors.md has no section for {reason}"));
         assert_eq!(*found, facts(error), "{reason}");
     }
-    assert_eq!(sections.len(), expected.len(), "docs/errors.md has a section for no reason");
+    assert_eq!(sections.len(), expected.len(), "docs/reference/errors.md has a section for no reason");
 }

@@ -1,4 +1,4 @@
-//! Runs the code blocks of `docs/build/fencing-recipes.md` against real servers.
+//! Runs the code blocks of `docs/ownership/handlers.md` against real servers.
 
 use leasehold_harness::{Etcd, Postgres, Redis, S3, Strike, wait_until};
 use std::process::{Command, Output};
@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The code block whose first line is `comment`.
 fn recipe(comment: &str) -> String {
     let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/build/fencing-recipes.md")).unwrap();
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ownership/handlers.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2).filter_map(|block| Some(block.split_once('\n')?.1));
     blocks.find(|code| code.starts_with(comment)).unwrap_or_else(|| panic!("no block begins with {comment}")).into()
 }

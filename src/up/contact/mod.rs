@@ -50,7 +50,7 @@ use tokio::time::{Instant, timeout};
 /// What `status` says of a cluster without `--peers`.
 const NO_PEERS: &str = "every unit is a manager, since --peers is not set: shards go out of service within a lease when \
     the database is away or after a failover that has lost commits, and each unit's manager keeps database sessions; see \
-    docs/run/deployment.md";
+    docs/deploy/units.md";
 /// How often the unit checks whether a probe or a round is due.
 const STEP: Duration = Duration::from_millis(100);
 /// The most that the core's clock advances at once. A longer gap means that this process was paused, and that time must not

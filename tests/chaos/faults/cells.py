@@ -114,7 +114,7 @@ ROWS = {
     "CLOCK_BOOTTIME has not.",
     "etcd-leader": "`kill -9` etcd's leader; started again after 6 s.",
     "store-wiped": "All members killed and started with empty folders.",
-    "store-restored": "As in docs/run/backup.md: managers stopped, members killed, a snapshot restored that is older than the last move "
+    "store-restored": "As in docs/operate/backup.md: managers stopped, members killed, a snapshot restored that is older than the last move "
     "of a shard, members and managers started. Executors live through it.",
     "listener-dead": "What arrives at its gRPC port is dropped for 6 s; the process lives and renews.",
     "overload": f"For 6 s, {FLOOD} calls under way at once at a process that takes {LIMIT} (`limits.calls`): at the leader, which has to ask "
@@ -255,7 +255,7 @@ def store_restored(world, name):
     world.start(EXECUTORS[1])
     wait_for("its share", lambda: world.settled(len(EXECUTORS)), pause=0.2)
     began = time.monotonic()
-    # In the order of docs/run/backup.md: not under running managers.
+    # In the order of docs/operate/backup.md: not under running managers.
     for manager in MANAGERS:
         world.signal(manager, signal.SIGTERM)
     world.wipe(snapshot)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/library.md in an empty project outside the checkout, then runs the short demo with the result.
+# Follows docs/languages/rust.md in an empty project outside the checkout, then runs the short demo with the result.
 # The library comes from the last commit of this checkout.
 set -euo pipefail
 checkout=$(cd "$(dirname "$0")/../../.." && pwd)
@@ -10,7 +10,7 @@ trap 'rm -rf "$project"' EXIT
   cd "$project"
   cargo init --name carts --vcs none
   # The page has several projects. This one's commands begin with leasehold-shards, and end before `cargo run`.
-  sed -n '/^cargo add leasehold-shards/,/^cargo run/p' "$checkout/docs/library.md" |
+  sed -n '/^cargo add leasehold-shards/,/^cargo run/p' "$checkout/docs/languages/rust.md" |
     grep '^cargo add ' |
     sed 's,file:///CHECKOUT,"file://$checkout",' |
     checkout=$checkout bash -e

@@ -37,7 +37,7 @@ class SynchronousPatroni(QuickPatroni):
 
 
 class TunedCluster(OutageCluster):
-    """It has the settings of "A lost zone" in docs/outages.md for an asynchronous replica."""
+    """It has the settings of "A lost zone" in docs/operate/outages.md for an asynchronous replica."""
 
     patroni = QuickPatroni
     changed = ("lease.profile=lan", f"leadership.demotion_time={QUICK['ttl']}s")

@@ -1,6 +1,6 @@
 //! W13: an application stalls beside the shipped ledger of its holder, while one shard comes and goes.
 //!
-//! The application follows docs/reference/holder.md. It stalls whenever time passes without an action of its own. The holder's lease and
+//! The application follows docs/internals/holder.md. It stalls whenever time passes without an action of its own. The holder's lease and
 //! the leader are reduced to what the ledger sees of them; the other worlds explore those.
 
 use crate::mark::{Mark, Marks};

@@ -1,4 +1,4 @@
-//! TLS and tokens, as `docs/security.md` describes them.
+//! TLS and tokens, as `docs/deploy/security.md` describes them.
 
 mod certificates;
 mod client;

@@ -1,4 +1,4 @@
-//! T6: every route of every process, against the table in `docs/security.md`.
+//! T6: every route of every process, against the table in `docs/deploy/security.md`.
 
 use super::client::{ADMITTED, Client, DISCONNECTED};
 use super::credentials::{self, ADMIN, CALLER, MEMBER, log_lines, manager_command, member_with, read, write};
@@ -20,7 +20,7 @@ const EXPIRED_TOKEN: &str = "a-token-that-was-valid-at-the-start";
 
 /// Route to rule, as the documentation states them for a kind of process.
 fn documented(kind: &str) -> BTreeMap<&'static str, &'static str> {
-    let rows = include_str!("../../../docs/security.md").lines().filter(|line| line.starts_with("| `/"));
+    let rows = include_str!("../../../docs/deploy/security.md").lines().filter(|line| line.starts_with("| `/"));
     let rows = rows.map(|row| row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect::<Vec<_>>());
     let rows = rows.filter(|row| row[2] == "all" || row[2].contains(kind));
     rows.flat_map(|row| row[1].split("`, `").zip(std::iter::repeat(row[3]))).collect()
@@ -124,7 +124,7 @@ async fn every_route_has_a_documented_rule_and_admits_only_whom_it_names() {
         });
         let (rules, mut callers_by_rule) = (documented(kind), BTreeMap::new());
         for (route, address) in served(&Client::tls(place.path(), Some("certs/node")), kind, process).await {
-            let rule = rules.get(&*route).unwrap_or_else(|| panic!("docs/security.md has no rule for {kind} {route}"));
+            let rule = rules.get(&*route).unwrap_or_else(|| panic!("docs/deploy/security.md has no rule for {kind} {route}"));
             println!("{kind:8} {rule:6} {route}");
             for (with, client, expected) in callers_by_rule.entry(rule).or_insert_with(|| callers(place, rule)) {
                 assert_eq!(client.verdict(&address, &route, &[]).await, *expected, "{kind} {route} with {with}");

@@ -62,8 +62,8 @@ GLIBC = [it for it in BUILT if it.target.endswith("-gnu")]
 
 
 def documented(words: str) -> str:
-    """The commands of docs/installation.md with these words, for this machine."""
-    text = block("docs/installation.md", words)
+    """The commands of docs/start/quickstart.md with these words, for this machine."""
+    text = block("docs/start/quickstart.md", words)
     return text.replace("x86_64", NATIVE.cpu).replace("linux-x64-gnu", NATIVE.system).replace("RELEASE", f"'{RELEASE}'")
 
 

@@ -150,7 +150,7 @@ def test_the_npm_package_is_portable(tmp_path):
 
 def test_the_links_of_the_npm_readme_and_its_manual_work(tmp_path):
     package = unpack(PORTABLE_NPM, tmp_path) / "package"
-    assert "](docs/typescript.md" in (package / "README.md").read_text()
+    assert "](docs/languages/typescript.md" in (package / "README.md").read_text()
     assert [link for page in package.rglob("*.md") for link in broken_links(page)] == []
 
 
@@ -163,5 +163,5 @@ def test_the_links_of_the_debian_packages_manual_work(tmp_path):
 
 def test_the_links_of_the_python_readme_lead_to_pages_of_the_repository(tmp_path):
     [metadata] = unpack(PORTABLE_WHEEL, tmp_path).rglob("METADATA")
-    assert f"]({REPOSITORY}docs/python.md" in metadata.read_text()
+    assert f"]({REPOSITORY}docs/languages/python.md" in metadata.read_text()
     assert broken_links(metadata) == []

@@ -11,7 +11,7 @@ from testbed.commands import run
 from testbed.pages import block
 from testbed.waiting import eventually
 
-MANUAL = "docs/kubernetes.md"
+MANUAL = "docs/deploy/kubernetes.md"
 HOST_NAME = re.compile(r"(?:visits|leasehold-executor)-[\w-]+")
 # The shipped requests fill two cores, which leaves no room for a rollout's extra pod.
 SMALL_REQUESTS = "resources: {requests: {cpu: 50m}}"

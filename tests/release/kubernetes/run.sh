@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make trial NAME=kubernetes`: runs docs/kubernetes.md, the chart's layouts and deploy/up on a real kubelet. ONLY="WORD …"
+# `make trial NAME=kubernetes`: runs docs/deploy/kubernetes.md, the chart's layouts and deploy/up on a real kubelet. ONLY="WORD …"
 # chooses the scenarios with one of these words in their name, as ONLY=units does those of deploy/up.
 # BIN names a folder of binaries to use instead of a debug build.
 set -euo pipefail

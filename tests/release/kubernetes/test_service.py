@@ -1,4 +1,4 @@
-"""A user's service, installed and operated by the commands of docs/kubernetes.md."""
+"""A user's service, installed and operated by the commands of docs/deploy/kubernetes.md."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The README's service under `up`, built and deployed from the files and commands of docs/run/deployment.md."""
+"""The README's service under `up`, built and deployed from the files and commands of docs/deploy/units.md."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from testbed.paths import ROOT
 from testbed.processes import children
 from testbed.waiting import eventually
 
-PAGE = "docs/run/deployment.md"
+PAGE = "docs/deploy/units.md"
 PROJECT = Path("units")
 # A gateway repeats a broken GET, which would hide a failure. The pid is the same in every pod.
 FOR_CALLERS = {"@app.get(": "@app.post(", '"pid": os.getpid()': '"pod": os.uname().nodename'}

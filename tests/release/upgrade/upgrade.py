@@ -1,4 +1,4 @@
-"""Upgrade three running clusters of the last release, one process at a time and under load, as docs/run/upgrade.md says.
+"""Upgrade three running clusters of the last release, one process at a time and under load, as docs/operate/upgrade.md says.
 
 `agents` has three managers on etcd, three executors and two gateways. `library` has one manager on SQLite and three
 copies of examples/carts.rs on PostgreSQL. `library-ha` has those copies and three managers. Where there are three,

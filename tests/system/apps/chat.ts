@@ -1,4 +1,4 @@
-/** A Socket.IO server, set up as docs/build/applications.md says. Usage: `chat MANAGERS ADDRESS DATABASE_URL`. */
+/** A Socket.IO server, set up as docs/ownership/handlers.md says. Usage: `chat MANAGERS ADDRESS DATABASE_URL`. */
 
 import { createServer, type IncomingMessage } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";

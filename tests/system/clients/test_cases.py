@@ -260,7 +260,7 @@ def test_case_73_a_key_keeps_its_shard_whoever_is_there_and_shards_without_an_ow
     del before["d"]
     before = {"a": served("a")} | before
     assert {tenant: served(tenant) for tenant in before} == before
-    vectors = json.loads(Path(ROOT, "docs/hash-vectors.json").read_text())["vectors"]
+    vectors = json.loads(Path(ROOT, "docs/ownership/hash-vectors.json").read_text())["vectors"]
     assert [h1.ask("shard_of", key=it["key"]) for it in vectors] == [int(it["hash"], 16) % 7 for it in vectors]
 
     world.admin("drain", "h1")

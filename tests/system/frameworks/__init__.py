@@ -1,1 +1,1 @@
-"""The samples and tables of docs/build/live-frameworks.md. The frameworks have an environment of their own."""
+"""The samples and tables of docs/live/frameworks.md. The frameworks have an environment of their own."""

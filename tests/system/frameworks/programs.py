@@ -10,7 +10,7 @@ from testbed.pages import block
 from testbed.paths import ROOT
 from testbed.waiting import PATIENCE
 
-PAGE = "docs/build/live-frameworks.md"
+PAGE = "docs/live/frameworks.md"
 HERE = Path(__file__).resolve().parent
 PYTHON_BIN = ROOT / "target/frameworks/python/bin"
 NODE_PROJECT = ROOT / "target/frameworks/node"

@@ -61,7 +61,7 @@ def users_of(unit: Unit, room: str) -> set[str]:
 def test_n6_case_115_a_vanished_client_leaves_the_list_and_an_idle_one_stays(
     machines: NetworkUnits, servers: list[Unit]
 ) -> None:
-    # This is the setting that docs/run/balancers.md asks for. Each network namespace has its own.
+    # This is the setting that docs/deploy/balancers.md asks for. Each network namespace has its own.
     with inside(machines.network.namespace("nginx")):
         Path("/proc/sys/net/ipv4/tcp_retries2").write_text("7")
 

@@ -78,7 +78,7 @@ def check_chat(units: LocalUnits, unit: Unit) -> None:
 
 @pytest.mark.parametrize("package", ["express-ws", "hono"])
 def test_n5_a_sample_checks_the_user_and_loses_no_message(units: LocalUnits, project: Path, package: str) -> None:
-    chat = block("docs/build/live.md", "const chats = rooms.live")
+    chat = block("docs/live/rooms.md", "const chats = rooms.live")
     (project / "chat.ts").write_text(f"{chat}{USER_OF}export {{ chats, rooms }};\n")
     (project / "server.ts").write_text(block(PAGE, f'from "{package}"'))
     commands.run(NODE, TSC, *TSC_OPTIONS, "server.ts", cwd=project)

@@ -26,7 +26,7 @@ print(f"sessionid={client.cookies['sessionid'].value}")
 @pytest.fixture
 def django_project(tmp_path: Path) -> Path:
     commands.run(PYTHON_BIN / "django-admin", "startproject", "mysite", tmp_path)
-    (tmp_path / "mysite/chat.py").write_text(block("docs/build/live.md", "class Chat(leasehold.Live"))
+    (tmp_path / "mysite/chat.py").write_text(block("docs/live/rooms.md", "class Chat(leasehold.Live"))
     (tmp_path / "mysite/asgi.py").write_text(block(PAGE, "get_asgi_application"))
     return tmp_path
 

@@ -3,7 +3,7 @@
 import enum
 from dataclasses import dataclass
 
-PAGE = "docs/run/balancers.md"
+PAGE = "docs/deploy/balancers.md"
 
 # What a caller and the application have seen of one request, such as {"status": 200}.
 Facts = dict[str, object]

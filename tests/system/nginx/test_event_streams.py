@@ -14,7 +14,7 @@ from testbed.clusters.units import LocalUnits
 from testbed.pages import block
 from testbed.paths import LANGUAGES, PYTHON, ROOT, example
 
-PAGE = "docs/build/outputs.md"
+PAGE = "docs/objects/tasks.md"
 # The model says one word, and then thinks for ever.
 PROGRAM = """
 import asyncio, contextlib, dataclasses, json, os

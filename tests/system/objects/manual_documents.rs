@@ -1,4 +1,4 @@
-//! The Rust samples of docs/build/documents.md. `tests/docs` compares them with this.
+//! The Rust samples of docs/live/documents.md. `tests/docs` compares them with this.
 
 use futures::StreamExt;
 use leasehold_objects::{

@@ -1,4 +1,4 @@
-//! The Rust samples of docs/build/live.md. `tests/docs` compares them with this.
+//! The Rust samples of docs/live/rooms.md. `tests/docs` compares them with this.
 
 #![allow(dead_code, reason = "samples are compiled, and not all are run")]
 

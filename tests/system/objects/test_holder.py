@@ -1,4 +1,4 @@
-"""The holder's lines for objects, as docs/reference/holder.md has them, without a package."""
+"""The holder's lines for objects, as docs/internals/holder.md has them, without a package."""
 
 import itertools
 import json

@@ -59,7 +59,7 @@ def test_j13_the_manuals_event_source_goes_on_after_a_restart_of_its_python_serv
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     folder, port = tmp_path_factory.mktemp("m"), free_port()
     address, code = f"127.0.0.1:{port}", "\n".join(samples("outputs", "python"))
-    (script,) = re.findall("```js\n(.*?)```", (ROOT / "docs/build/outputs.md").read_text(), re.DOTALL)
+    (script,) = re.findall("```js\n(.*?)```", (ROOT / "docs/objects/tasks.md").read_text(), re.DOTALL)
     with LocalCluster(folder) as cluster:
         cluster.cluster(4)
         program = EXECUTOR.format(samples=code, manager=cluster.manager_grpc, port=port, folder=folder)

@@ -1,4 +1,4 @@
-"""The samples of docs/build/documents.md and docs/reference/documents.md. `manual_documents.rs` has those in Rust."""
+"""The samples of docs/live/documents.md and docs/live/documents.md. `manual_documents.rs` has those in Rust."""
 
 import base64
 import json
@@ -16,8 +16,8 @@ from testbed.waiting import PATIENCE
 
 pytestmark = [pytest.mark.slow, pytest.mark.only("python", "node", "postgres")]
 
-PAGE = "docs/build/documents.md"
-REFERENCE = "docs/reference/documents.md"
+PAGE = "docs/live/documents.md"
+REFERENCE = "docs/live/documents.md"
 IMPORTS = {
     "python": "import asyncio\nfrom leasehold.testkit import TestShards\n",
     "node": """

@@ -1,4 +1,4 @@
-"""The samples of docs/build/live.md, as it has them. `manual_live.rs` has those in Rust."""
+"""The samples of docs/live/rooms.md, as it has them. `manual_live.rs` has those in Rust."""
 
 import json
 import subprocess
@@ -17,7 +17,7 @@ from testbed.waiting import PATIENCE, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.only("python", "node", "postgres")]
 
-PAGE = "docs/build/live.md"
+PAGE = "docs/live/rooms.md"
 NO_IMPORTS = {"python": "", "node": ""}
 TESTKIT_IMPORTS = {
     "python": "import asyncio\nfrom leasehold.testkit import TestShards\n",

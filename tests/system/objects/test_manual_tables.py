@@ -1,4 +1,4 @@
-"""The samples of docs/build/tables.md, as it has them. `manual_tables.rs` has those in Rust."""
+"""The samples of docs/objects/tables.md, as it has them. `manual_tables.rs` has those in Rust."""
 
 import json
 import subprocess
@@ -14,7 +14,7 @@ from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.waiting import PATIENCE
 
-PAGE = "docs/build/tables.md"
+PAGE = "docs/objects/tables.md"
 WITH_TABLES = IMPORTS | {"node": IMPORTS["node"] + 'import { ConstraintViolated, Table } from "leasehold";\n'}
 JOIN = {
     "python": """

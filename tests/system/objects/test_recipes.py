@@ -1,4 +1,4 @@
-"""The recipe for a query by a field, as docs/build/recipes.md has it."""
+"""The recipe for a query by a field, as docs/objects/messages.md has it."""
 
 import json
 import random
@@ -15,7 +15,7 @@ from testbed.waiting import wait_for
 
 pytestmark = pytest.mark.only("python", "node", "postgres")
 
-PAGE = "docs/build/recipes.md"
+PAGE = "docs/objects/messages.md"
 # `samples` leaves out TypeScript's imports, and `build` adds all but these.
 IMPORTS = {
     "python": "import json, os\n",

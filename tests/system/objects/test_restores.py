@@ -84,7 +84,7 @@ def test_k12_a_block_that_began_on_a_lost_state_stores_nothing(shared: Cluster) 
 
 def follow_guide(cluster: Cluster, words: str) -> Child:
     variables = {"DATABASE_URL": cluster.store, "PATH": os.pathsep.join([str(PROGRAMS), str(BIN), os.environ["PATH"]])}
-    return Child(cluster, f"guide-{next(cluster.numbers)}", ["sh", "-ec", block("docs/run/backup.md", words)], variables)
+    return Child(cluster, f"guide-{next(cluster.numbers)}", ["sh", "-ec", block("docs/operate/backup.md", words)], variables)
 
 
 @pytest.mark.slow

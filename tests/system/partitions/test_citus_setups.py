@@ -29,7 +29,7 @@ HANGING_WRITES = """SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (p
 
 def follow_guide(url, words, nodes):
     """Runs the first block of SQL that has these words, with the addresses of `nodes` for their names."""
-    blocks = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/run/growing.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/deploy/database.md").read_text(), re.DOTALL)
     block = re.sub(r"'([\w-]+)', 5432", lambda it: nodes[it[1]].address, next(it for it in blocks if words in it))
     run(PROGRAMS / "psql", "-X", "-v", "ON_ERROR_STOP=1", url, stdin=block.replace("'postgres'", f"'{ROLE}'"))
 

@@ -178,7 +178,7 @@ def test_x8_the_clients_of_a_replaced_room_connect_again_and_its_unsaved_edits_a
 
 def test_x8_the_recipes_of_the_manual_work(units, server, folder):
     def follow(heading, **variables):
-        section = (ROOT / "docs/run/export.md").read_text().split(f"\n## {heading}\n")[1]
+        section = (ROOT / "docs/operate/backup.md").read_text().split(f"\n## {heading}\n")[1]
         given = {"PATH": f"{PROGRAMS}:{BIN}:/usr/bin:/bin", "DATABASE_URL": units.store, "LEASEHOLD_NAME": units.name}
         script = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
         assignments = (f"{name}={value}" for name, value in (given | variables).items())

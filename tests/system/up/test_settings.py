@@ -12,7 +12,7 @@ from testbed.clusters.units import LocalUnits
 from testbed.paths import ROOT
 from testbed.ports import free_port, unused_address
 
-MANUAL = (ROOT / "docs/reference/up.md").read_text()
+MANUAL = (ROOT / "docs/deploy/units.md").read_text()
 # The keys that follow from the flags, and from the secret.
 DERIVED = re.compile(r"cluster\.name|store\.url|listen\..*|.*token_file|leadership\.address|.*\.managers|route\.stop_grace")
 

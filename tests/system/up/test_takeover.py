@@ -358,7 +358,7 @@ def test_j4_the_task_of_a_process_that_has_only_lapsed_gets_a_lease(units: Local
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", ["a", "b"], ids=["leader", "standby"])
 def test_the_manuals_short_lease_replaces_a_vanished_unit_sooner(units: LocalUnits, victim: str) -> None:
-    section = (ROOT / "docs/run/deployment.md").read_text().partition("## When a unit dies")[2].partition("\n## ")[0]
+    section = (ROOT / "docs/deploy/units.md").read_text().partition("## When a unit dies")[2].partition("\n## ")[0]
     short = dict(re.findall(r"^(LEASEHOLD__\w+)=(\w+)$", section, re.MULTILINE))
     units.up("a", *WORDS, **short).await_ready()
     units.await_start(*(units.up(name, *WORDS, **short) for name in "bc"))

@@ -57,7 +57,7 @@ class Etcd:
             f"--initial-advertise-peer-urls={self.peer(member)}",
             f"--initial-cluster={self.peers()}",
             "--initial-cluster-state=new",
-            "--pre-vote",  # as docs/stores.md says; etcd 3.4 has it off
+            "--pre-vote",  # as docs/deploy/database.md says; etcd 3.4 has it off
         )
         Child(self.group, member, etcd_command(self.client(member), self.group.folder / member, *flags))
 

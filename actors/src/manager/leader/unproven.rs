@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const WITHHELD: &str = "the routing table is withheld until each stored executor has renewed with this leader, or its \
-    lease has ended; if the database is a copy, see \"A staging copy\" in docs/run/deployment.md";
+    lease has ended; if the database is a copy, see \"A staging copy\" in docs/deploy/units.md";
 
 /// The executors and gateways that are still unproven. None is added after the leader has started.
 #[derive(Default)]

@@ -14,7 +14,7 @@ export class LeaseholdError extends Error {
   /** The name of the class. */
   override name = "LeaseholdError";
   /**
-   * A code of docs/reference/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be
+   * A code of docs/internals/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be
    * started.
    */
   readonly code: string;

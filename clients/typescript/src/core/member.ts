@@ -3,7 +3,7 @@
  *
  * The executor sends a claim, which lists everything that it has. The holder answers with the shards that it should
  * have, and with how long that answer is valid. Each answer leads to the next claim, and so the lease is renewed.
- * docs/reference/holder.md describes the protocol.
+ * docs/internals/holder.md describes the protocol.
  */
 
 import { LeaseholdError } from "./errors.js";

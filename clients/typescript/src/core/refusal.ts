@@ -19,7 +19,7 @@ export interface Owner {
 
 export interface Refusal {
   readonly shard: number;
-  /** A code of docs/errors.md. */
+  /** A code of docs/reference/errors.md. */
   readonly reason: string;
   readonly message: string;
   /** The fields that go with that code. */

@@ -1,5 +1,5 @@
 /**
- * The messages between an executor and its holder, as docs/reference/holder.md defines them, and their encoding.
+ * The messages between an executor and its holder, as docs/internals/holder.md defines them, and their encoding.
  *
  * Epochs may exceed 2^53, so a long integer is never parsed as a `number`.
  */

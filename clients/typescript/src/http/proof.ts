@@ -3,7 +3,7 @@
  *
  * A gateway adds a proof to each request: `SENDER-NUMBER MAC STEM`. The MAC is an HMAC-SHA256 of the nonce
  * `SENDER-NUMBER`, this executor's id, the method, the path and the query. Each nonce is taken once, so a captured
- * request can be neither changed nor sent again. docs/reference/holder.md defines it, and `tests/proof-vectors.json`
+ * request can be neither changed nor sent again. docs/internals/holder.md defines it, and `tests/proof-vectors.json`
  * has the cases.
  */
 

@@ -1,4 +1,4 @@
-/** The messages on the second connection to the holder, as "Objects" in docs/reference/holder.md defines them. */
+/** The messages on the second connection to the holder, as "Objects" in docs/internals/holder.md defines them. */
 
 import type { Work } from "../core/watch/code.js";
 import type { Failure, Hello, Violation, WireInteger } from "../core/wire.js";

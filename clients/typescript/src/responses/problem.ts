@@ -1,10 +1,10 @@
-/** Error responses in the format of docs/errors.md. */
+/** Error responses in the format of docs/reference/errors.md. */
 
 import { type ServerResponse, STATUS_CODES } from "node:http";
 import type { Duplex } from "node:stream";
 
 /** The start of a problem's `type`. It is an identifier, not a link. */
-const PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
+const PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/reference/errors.md#";
 
 export interface Problem {
   readonly status: number;

@@ -23,7 +23,7 @@ async fn a_named_call_goes_down_a_local_tunnel_or_is_refused_and_is_never_relaye
 
 #[tokio::test(start_paused = true)]
 async fn a_call_in_a_broken_tunnel_is_not_repeated_and_later_calls_wait_for_the_next_tunnel() {
-    // The bounds of docs/tunnels.md for a killed gateway and for dropped packets.
+    // The bounds of docs/ownership/tunnels.md for a killed gateway and for dropped packets.
     for (fault, bound) in [(Fault::Reset, SECOND), (Fault::Drop, 35 * SECOND)] {
         let world = World::default();
         let (g1, g2) = (world.gateway("g1").await, world.gateway("g2").await);

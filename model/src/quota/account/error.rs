@@ -76,7 +76,7 @@ fn suggestion(nearest: Option<&str>) -> String {
 }
 
 impl QuotaError {
-    /// The error's code in docs/errors.md.
+    /// The error's code in docs/reference/errors.md.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {

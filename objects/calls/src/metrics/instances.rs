@@ -46,7 +46,7 @@ impl LiveCounts {
 /// Why an instance has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceEnd {
-    /// One of the words that docs/reference/holder.md lists, such as `idle` or `failed`.
+    /// One of the words that docs/internals/holder.md lists, such as `idle` or `failed`.
     pub cause: String,
     /// The step that has failed, if one has.
     pub step: Option<String>,

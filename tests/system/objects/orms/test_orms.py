@@ -1,4 +1,4 @@
-"""SQLAlchemy with Alembic, and Drizzle, make and query the tables of docs/build/tables.md, as that page has them."""
+"""SQLAlchemy with Alembic, and Drizzle, make and query the tables of docs/objects/tables.md, as that page has them."""
 
 import json
 import os

@@ -1,7 +1,7 @@
 """Numbers the lines to the holder, and matches requests with their answers.
 
 A line is one message of the holder's protocol: a JSON object on a line of text. An answer names its request's line
-number in the field `to`. docs/reference/holder.md describes the protocol.
+number in the field `to`. docs/internals/holder.md describes the protocol.
 """
 
 import asyncio

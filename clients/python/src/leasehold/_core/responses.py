@@ -7,7 +7,7 @@ from .errors import LeaseholdError
 
 PROBLEM_HEADERS = {"content-type": "application/problem+json"}
 # The start of a problem's `type`. It is an identifier, not a link.
-PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#"
+PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/reference/errors.md#"
 
 
 class ErrorWithResponse(LeaseholdError):

@@ -1,4 +1,4 @@
-/** The file in which the holder reads what this process runs. See "Say what runs" in docs/reference/holder.md. */
+/** The file in which the holder reads what this process runs. See "Say what runs" in docs/internals/holder.md. */
 
 import { closeSync, openSync, unlinkSync, writeSync } from "node:fs";
 import { isMainThread } from "node:worker_threads";

@@ -1,4 +1,4 @@
-/** Durable state for each key, as the service sees it. docs/build/objects.md is the manual. */
+/** Durable state for each key, as the service sees it. docs/objects/methods.md is the manual. */
 
 import type { Awaitable } from "../../core/service.js";
 import type { ArgumentsOf, Method } from "./method.js";

@@ -1,4 +1,4 @@
-/** A task's output, as the service sees it. docs/build/outputs.md is the manual. */
+/** A task's output, as the service sees it. docs/objects/tasks.md is the manual. */
 
 import type { Schema } from "../values/schema.js";
 import type { Turn } from "./api.js";

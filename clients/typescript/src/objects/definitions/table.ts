@@ -1,4 +1,4 @@
-/** The service's own tables, as it declares them. docs/build/tables.md is the manual. */
+/** The service's own tables, as it declares them. docs/objects/tables.md is the manual. */
 
 import { checkOptionNames, refuse } from "../checks.js";
 import { TableDefinition } from "./table-definition.js";

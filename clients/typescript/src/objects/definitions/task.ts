@@ -1,4 +1,4 @@
-/** Slow work outside a turn, as the service sees it. docs/build/tasks.md is the manual. */
+/** Slow work outside a turn, as the service sees it. docs/objects/tasks.md is the manual. */
 
 import type { Awaitable } from "../../core/service.js";
 import { outputSubscription } from "../caller/output.js";

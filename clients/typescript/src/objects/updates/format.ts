@@ -1,5 +1,5 @@
 /**
- * How a document's updates are stored in a log (N7). docs/reference/documents.md describes the format.
+ * How a document's updates are stored in a log (N7). docs/live/documents.md describes the format.
  *
  * A "batch" is the updates of one save, or one snapshot. Each update is preceded by its length. A batch is cut into
  * "parts", which are entries with consecutive numbers. It counts only once its last part is stored.

@@ -1,4 +1,4 @@
-//! The format of an export: one JSON object on each line. docs/run/export.md describes it.
+//! The format of an export: one JSON object on each line. docs/operate/backup.md describes it.
 //!
 //! Users' values keep their text, so that no number is rounded and no field changes its place.
 

@@ -1,4 +1,4 @@
-"""The file through which the holder sees a blocked or crashed process. docs/reference/holder.md has its layout."""
+"""The file through which the holder sees a blocked or crashed process. docs/internals/holder.md has its layout."""
 
 import mmap
 import os
