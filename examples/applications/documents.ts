@@ -4,6 +4,10 @@
  *
  * Usage: `documents MANAGERS ADDRESS DATABASE_URL`, with `shard-manager dev --bare --keyless --key 'path:/documents/{key}'`.
  * At the gateway, `POST /documents?title=Plans` answers a name. Then connect a provider to `/documents/NAME`.
+ * Node.js 22.18 and later runs this file and storage.ts without a build step. They create their own tables.
+ *
+ * - Open a separate WebSocket for each document, because the gateway routes by the URL.
+ * - Hocuspocus acknowledges an edit before it is stored, about 2 s later. `onRevoked` stores the rest before a move.
  */
 
 import { createServer } from "node:http";

@@ -2,6 +2,12 @@
 
 Usage: `notebooks.py MANAGERS ADDRESS DATABASE_URL`, with `shard-manager dev --bare --key 'path:/notebooks/{key}'`.
 Then connect a client to `/notebooks/alice/mcp` at the gateway.
+
+- Set `stateless_http=True`, and route by a key that you choose. An MCP session would not survive a move.
+- Make the grace twice as long as your longest call, and keep `route.call_deadline` above it. During a move, new calls
+  for the shard wait until the running ones have finished.
+- Turn off `subscriptions/listen`, which would delay every move by the whole grace.
+- List the gateway's public name in the SDK's `transport_security`, because the server sees the caller's `Host` header.
 """
 
 import asyncio

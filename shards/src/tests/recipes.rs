@@ -1,4 +1,4 @@
-//! Runs the code blocks of `docs/ownership/handlers.md` against real servers.
+//! Runs the code blocks of `docs/ownership/handlers.md`, and the scripts in `examples/fencing`, against real servers.
 
 use leasehold_harness::{Etcd, Postgres, Redis, S3, Strike, wait_until};
 use std::process::{Command, Output};
@@ -7,6 +7,8 @@ use std::thread::scope;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
+const ETCD_SCRIPT: &str = include_str!("../../../examples/fencing/etcd.sh");
+const S3_SCRIPT: &str = include_str!("../../../examples/fencing/s3.sh");
 
 /// The code block whose first line is `comment`.
 fn recipe(comment: &str) -> String {
@@ -190,9 +192,9 @@ fn the_redis_recipe_refuses_a_former_owner() {
 }
 
 /// Runs the command `words` after the shell functions of a recipe. Returns its status and what it printed.
-fn shell(name: &str, environment: &[(&str, &str)], words: &[&str]) -> (i32, String) {
+fn shell(script: &str, environment: &[(&str, &str)], words: &[&str]) -> (i32, String) {
     let mut bash = Command::new("bash");
-    bash.args(["-uc", &format!("{}\n\"$@\"", recipe(name)), "recipe"]).args(words).envs(environment.iter().copied());
+    bash.args(["-uc", &format!("{script}\n\"$@\""), "recipe"]).args(words).envs(environment.iter().copied());
     let output = bash.env("no_proxy", "127.0.0.1").output().unwrap();
     eprintln!("{words:?}: {}", String::from_utf8_lossy(&output.stderr));
     (output.status.code().unwrap(), printed(&output))
@@ -205,7 +207,7 @@ fn accepted((status, printed): (i32, String)) -> bool {
 }
 
 fn etcd(server: &Etcd, words: &[&str]) -> (i32, String) {
-    shell("# etcd", &[("ETCDCTL_ENDPOINTS", &server.endpoint())], words)
+    shell(ETCD_SCRIPT, &[("ETCDCTL_ENDPOINTS", &server.endpoint())], words)
 }
 
 impl Store for Etcd {
@@ -240,7 +242,7 @@ fn the_etcd_recipe_stores_any_value_unchanged() {
 
 fn s3(server: &S3, words: &[&str]) -> (i32, String) {
     let (bucket, keys) = (format!("{}/{}", server.endpoint(), S3::BUCKET), format!("{}:{}", S3::KEY, S3::SECRET));
-    shell("# S3", &[("BUCKET", &bucket), ("KEYS", &keys), ("REGION", "us-east-1")], words)
+    shell(S3_SCRIPT, &[("BUCKET", &bucket), ("KEYS", &keys), ("REGION", "us-east-1")], words)
 }
 
 impl Store for S3 {

@@ -1,4 +1,15 @@
-/** A Socket.IO server, set up as docs/ownership/handlers.md says. Usage: `chat MANAGERS ADDRESS DATABASE_URL`. */
+/**
+ * A Socket.IO server that docs/ownership/handlers.md links as an example. Usage: `chat MANAGERS ADDRESS DATABASE_URL`.
+ *
+ * Route with `--key query:room`, and connect with `io(url, { query: { room }, forceNew: true, retries: 5 })`. Long
+ * polling and WebSockets then need no sticky sessions, and broadcasts within a room need no adapter.
+ *
+ * - Set the middleware's `isLongPoll`, or a move has to wait for idle polls.
+ * - Enter the shard for each event, so that a move waits for your event handler.
+ * - Give each event an id, and store each id only once. A move can lose an acknowledgement, and the client resends.
+ * - Acknowledge every event, because `retries` requires it. Let the client's `ackTimeout` be 30 s.
+ * - To make a client reconnect, call `socket.conn.close()`. After `socket.disconnect()`, it does not reconnect.
+ */
 
 import { createServer, type IncomingMessage } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
