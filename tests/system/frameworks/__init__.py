@@ -1,1 +1,1 @@
-"""The samples and tables of docs/live/frameworks.md. The frameworks have an environment of their own."""
+"""docs/live/frameworks.md and examples/frameworks. The frameworks have an environment of their own."""

@@ -1,4 +1,4 @@
-"""The page, the environments that prepare.sh installs, and a client."""
+"""The page, its examples, the environments that prepare.sh installs, and a client."""
 
 import os
 from pathlib import Path
@@ -11,6 +11,7 @@ from testbed.paths import ROOT
 from testbed.waiting import PATIENCE
 
 PAGE = "docs/live/frameworks.md"
+EXAMPLES = ROOT / "examples/frameworks"
 HERE = Path(__file__).resolve().parent
 PYTHON_BIN = ROOT / "target/frameworks/python/bin"
 NODE_PROJECT = ROOT / "target/frameworks/node"

@@ -23,7 +23,7 @@ from testbed.waiting import PATIENCE, poll, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
-# The page's table, in seconds.
+# The page's times, in seconds.
 LEAVES_WITHIN = {"uvicorn": 100, "hypercorn": 100, "granian": 140}
 DOCUMENT_BYTES = 3_000_000
 SLOW_BYTES_PER_S = 50_000

@@ -1,6 +1,7 @@
-"""The page's samples for Express, Hono and Next.js."""
+"""The examples for Express, Hono and Next.js."""
 
 import json
+import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,25 +10,14 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection
 
-from system.frameworks.programs import KEY, NODE_PROJECT, PAGE, open_socket
+from system.frameworks.programs import EXAMPLES, KEY, NODE_PROJECT, open_socket
 from testbed import calls, commands
 from testbed.clusters.units import LocalUnits, Unit
-from testbed.pages import block, blocks
 from testbed.paths import NODE, ROOT
 from testbed.waiting import PATIENCE
 
 TSC = ROOT / "clients/typescript/node_modules/.bin/tsc"
 TSC_OPTIONS = ("--ignoreConfig", "--strict", "--skipLibCheck", "--module", "nodenext", "--types", "node")
-# The check takes a while, so that a client's first message arrives during it.
-USER_OF = """
-import { Rejected } from "leasehold";
-
-export async function userOf(cookie = "") {
-  await new Promise((resolve) => setTimeout(resolve, 300));
-  if (!cookie.startsWith("user=")) throw new Rejected("log in first");
-  return cookie.slice("user=".length);
-}
-"""
 # Next.js would otherwise send reports, and look up packages.
 OFFLINE = ("NEXT_TELEMETRY_DISABLED=1", "NEXT_IGNORE_INCORRECT_LOCKFILE=1")
 # The head of a masked binary frame of 2 MiB.
@@ -61,6 +51,7 @@ def next_of(client: ClientConnection) -> object:
 
 
 def check_chat(units: LocalUnits, unit: Unit) -> None:
+    # The examples' `userOf` takes a while, so a client's first message arrives during it.
     with visit(unit, "user=ann") as ann, visit(unit, "forged") as stranger:
         stranger.send("let me in")
         ann.send("hello")
@@ -76,24 +67,17 @@ def check_chat(units: LocalUnits, unit: Unit) -> None:
         assert rest_of(ann) == ([], 1012)
 
 
-@pytest.mark.parametrize("package", ["express-ws", "hono"])
-def test_n5_a_sample_checks_the_user_and_loses_no_message(units: LocalUnits, project: Path, package: str) -> None:
-    chat = block("docs/live/rooms.md", "const chats = rooms.live")
-    (project / "chat.ts").write_text(f"{chat}{USER_OF}export {{ chats, rooms }};\n")
-    (project / "server.ts").write_text(block(PAGE, f'from "{package}"'))
+@pytest.mark.parametrize("name", ["express", "hono"])
+def test_n5_a_sample_checks_the_user_and_loses_no_message(units: LocalUnits, project: Path, name: str) -> None:
+    shutil.copy(EXAMPLES / "chat.ts", project)
+    shutil.copy(EXAMPLES / f"{name}.ts", project / "server.ts")
     commands.run(NODE, TSC, *TSC_OPTIONS, "server.ts", cwd=project)
 
     check_chat(units, units.up("a", *KEY, "--", NODE, project / "server.js").await_ready())
 
 
 def test_a_route_of_next_js_calls_the_kind_that_its_server_has_joined(units: LocalUnits, project: Path) -> None:
-    (project / "users.js").write_text(USER_OF)
-    (project / "package.json").write_text('{ "type": "module" }')
-    for text in (text for fence, text in blocks(PAGE) if fence == "js"):
-        file = project / text.splitlines()[0].removeprefix("// ")
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(text)
-
+    shutil.copytree(EXAMPLES / "next", project, dirs_exist_ok=True)
     node = ("env", "-C", project, "NODE_ENV=production", *OFFLINE, NODE)
     commands.run(*node, NODE_PROJECT / "node_modules/.bin/next", "build")
     unit = units.up("a", *KEY, "--", *node, "server.js").await_ready()

@@ -1,12 +1,13 @@
-"""The page's sample for Django, and its tables of Python's frameworks and servers."""
+"""The example for Django, and the page's tables of Python's frameworks and servers."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from system.frameworks.programs import HERE, PAGE, PYTHON_BIN, in_shell, open_socket, server_command
+from system.frameworks.programs import EXAMPLES, HERE, PYTHON_BIN, in_shell, open_socket, server_command
 from testbed import calls, commands
 from testbed.clusters.units import LocalUnits
 from testbed.pages import block
@@ -27,7 +28,7 @@ print(f"sessionid={client.cookies['sessionid'].value}")
 def django_project(tmp_path: Path) -> Path:
     commands.run(PYTHON_BIN / "django-admin", "startproject", "mysite", tmp_path)
     (tmp_path / "mysite/chat.py").write_text(block("docs/live/rooms.md", "class Chat(leasehold.Live"))
-    (tmp_path / "mysite/asgi.py").write_text(block(PAGE, "get_asgi_application"))
+    shutil.copy(EXAMPLES / "django/asgi.py", tmp_path / "mysite")
     return tmp_path
 
 

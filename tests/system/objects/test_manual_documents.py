@@ -1,4 +1,4 @@
-"""The samples of docs/live/documents.md and docs/live/documents.md. `manual_documents.rs` has those in Rust."""
+"""The samples of docs/live/documents.md. `manual_documents.rs` has those in Rust."""
 
 import base64
 import json
@@ -17,7 +17,6 @@ from testbed.waiting import PATIENCE
 pytestmark = [pytest.mark.slow, pytest.mark.only("python", "node", "postgres")]
 
 PAGE = "docs/live/documents.md"
-REFERENCE = "docs/live/documents.md"
 IMPORTS = {
     "python": "import asyncio\nfrom leasehold.testkit import TestShards\n",
     "node": """
@@ -167,7 +166,7 @@ def test_the_query_gives_the_updates_that_the_library_reads(fresh, language):
     gap = None
     entries = [{"data": data, "more": True, "snapshot": True}, gap, {"data": data, "part": 2, "snapshot": True}]
     entries += [gap, {"data": data, "part": 1}]
-    entries += [json.loads(block(REFERENCE, '{"data"')), {"data": data, "more": True}]
+    entries += [json.loads(block(PAGE, '{"data"')), {"data": data, "more": True}]
     (fresh.folder / "updates.json").write_text(json.dumps([it.hex() for it in updates]))
     (fresh.folder / "entries.json").write_text(json.dumps(entries))
 
@@ -178,7 +177,7 @@ def test_the_query_gives_the_updates_that_the_library_reads(fresh, language):
     executor = Child(fresh, "executor", program(fresh.folder, language, steps))
     assert executor.exit_code() == 0, executor.log_tail()
 
-    found = [update for (update,) in fresh.sql(block(REFERENCE, "WITH RECURSIVE"))]
+    found = [update for (update,) in fresh.sql(block(PAGE, "WITH RECURSIVE"))]
     assert [it.hex() for it in found] == json.loads((fresh.folder / "read.json").read_text())
     # The snapshot, two later imports, and the page's batch.
     assert len(found) == 1 + 2 + 2
