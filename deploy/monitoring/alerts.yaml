@@ -1,4 +1,4 @@
-# Prometheus alert rules; see docs/operate/runbook.md.
+# Prometheus alert rules. docs/operate/runbook.md#alerts says what to do about each.
 # Scrape all processes of one cluster as one job whose name contains "leasehold".
 groups:
   - name: leasehold
@@ -32,7 +32,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Gateways cannot reach a host.
+          summary: Gateways cannot reach an executor.
           runbook: Run shard-manager status. Check the address that the executor listens on, and the network from the gateways.
 
       - alert: LeaseholdShardsParked
@@ -48,7 +48,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Shards fail to load on hosts that load others.
+          summary: Shards fail to load on executors that load others.
           runbook: Run shard-manager explain SHARD for the errors, and repair its data.
 
       - alert: LeaseholdObjectsDatabaseFailing
@@ -156,7 +156,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Hosts keep their shards only through the witnesses.
+          summary: Executors keep their shards only through the witnesses.
           runbook: Bring the managers' database back up, or repair the network path to the leader, before witness.ride_through ends. Do not restart units or executors. Keep a majority of the managers running.
 
       - alert: LeaseholdManagerStoreFailing

@@ -21,7 +21,7 @@ def check_alerts(check):
     print(run("promtool", "check", "rules", "dashboard.yaml", cwd=check.folder), end="")
 
     shutil.copy(MONITORING / "alerts.yaml", check.folder)
-    (check.folder / "prometheus.yaml").write_text(dict(blocks("docs/operate/runbook.md"))["yaml"])
+    (check.folder / "prometheus.yaml").write_text(dict(blocks("docs/operate/operations.md"))["yaml"])
     print(run("promtool", "check", "config", "prometheus.yaml", cwd=check.folder), end="")
 
 

@@ -152,7 +152,7 @@ def test_a11_metrics_have_no_keys_in_their_labels(units: LocalUnits, variables: 
 @pytest.mark.slow
 def test_v6_the_manuals_scrape_job_feeds_the_dashboard(units: LocalUnits) -> None:
     unit, address = start(units, "node", copies=2), f"127.0.0.1:{free_port()}"
-    job = dict(blocks("docs/operate/runbook.md"))["yaml"].replace("15s", "2s").replace("alerts.yaml", "")
+    job = dict(blocks("docs/operate/operations.md"))["yaml"].replace("15s", "2s").replace("alerts.yaml", "")
     (config := units.folder / "job.yaml").write_text(
         re.sub(r"(?<=targets: ).*", f"['{unit.address('gateway_http')}']", job)
     )
