@@ -69,7 +69,7 @@ spec:
   selector: {matchLabels: {app: visits}}
 ---
 # Anyone reaches the public port. Only units and workers reach the private ones.
-# Istio's ambient mode reaches every port through 15008. There, also add the AuthorizationPolicy of docs/deploy/kubernetes.md.
+# Istio's ambient mode reaches every port through 15008. There, also apply istio.yaml.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: visits}

@@ -1,16 +1,16 @@
-"""The differences between nginx and a unit. The manual lists each with its reason, and any other fails a test."""
+"""The differences between nginx and a unit. `differences.md` lists each with its reason, and any other fails a test."""
 
 import enum
 from dataclasses import dataclass
 
-PAGE = "docs/deploy/balancers.md"
+PAGE = "tests/system/nginx/differences.md"
 
 # What a caller and the application have seen of one request, such as {"status": 200}.
 Facts = dict[str, object]
 
 
 class Row(enum.Enum):
-    """The rows of the manual's tables, by their first cell."""
+    """The rows of the page's tables, by their first cell."""
 
     OWN_HEADERS = "Any request"
     DOTS = "A header's name has a dot"

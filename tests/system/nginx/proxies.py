@@ -19,7 +19,7 @@ from testbed.waiting import PATIENCE, wait_for
 # The end of a command line of `up`.
 APP = ("--key", "query:key", "--", PYTHON, Path(__file__).resolve().with_name("app.py"))
 
-# What makes nginx a usual reverse proxy. All else has its default. docs/deploy/balancers.md describes this.
+# What makes nginx a usual reverse proxy. All else has its default. differences.md describes this.
 USUAL = """
     proxy_http_version 1.1;
     proxy_set_header Upgrade $http_upgrade;

@@ -300,9 +300,9 @@ def test_f12_a_caller_behind_a_trusted_proxy_cannot_forge_its_address_with_under
         assert at_unit["request x-forwarded-for"] == ["192.0.2.7, 127.0.0.1"]
 
 
-def test_the_manual_lists_each_difference_with_a_reason_and_a_test_shows_each() -> None:
-    section = (ROOT / PAGE).read_text().partition("\n## How a unit differs from nginx\n")[2]
-    rows = [it.strip("| ").split(" | ") for it in section.splitlines() if it.startswith("| ")]
+def test_the_page_lists_each_difference_with_a_reason_and_a_test_shows_each() -> None:
+    page = (ROOT / PAGE).read_text()
+    rows = [it.strip("| ").split(" | ") for it in page.splitlines() if it.startswith("| ")]
     listed = [it for it in rows if it[0] not in ("When", "---")]
     assert [it[0] for it in listed] == [it.value for it in Row]
     assert [it for it in listed if len(it) != 4 or not all(it)] == []

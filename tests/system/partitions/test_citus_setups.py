@@ -1,4 +1,4 @@
-"""Copies, failovers, passwords and weak settings of the nodes of Citus. The steps are read from the guide."""
+"""Copies, failovers, passwords and weak settings of the nodes of Citus. The steps are read from deploy/citus."""
 
 import contextlib
 import re
@@ -27,11 +27,10 @@ HANGING_WRITES = """SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (p
     WHERE locktype = 'advisory' AND application_name = 'leasehold-objects' AND xact_start < now() - interval '3 seconds'"""
 
 
-def follow_guide(url, words, nodes):
-    """Runs the first block of SQL that has these words, with the addresses of `nodes` for their names."""
-    blocks = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/deploy/database.md").read_text(), re.DOTALL)
-    block = re.sub(r"'([\w-]+)', 5432", lambda it: nodes[it[1]].address, next(it for it in blocks if words in it))
-    run(PROGRAMS / "psql", "-X", "-v", "ON_ERROR_STOP=1", url, stdin=block.replace("'postgres'", f"'{ROLE}'"))
+def follow_guide(url, file, nodes):
+    """Runs a file of deploy/citus, with the addresses of `nodes` for their names."""
+    script = re.sub(r"'([\w-]+)', 5432", lambda it: nodes[it[1]].address, (ROOT / "deploy/citus" / file).read_text())
+    run(PROGRAMS / "psql", "-X", "-v", "ON_ERROR_STOP=1", url, stdin=script.replace("'postgres'", f"'{ROLE}'"))
 
 
 def nodes_of(shop):
@@ -60,7 +59,7 @@ def test_d7_u10_a_copy_is_refused_until_it_has_workers_of_its_own(shop, tmp_path
         assert not unit.is_ready() and shop.sql(records) == before
         shop.start("b")
         assert REFUSAL not in shop.units["b"].output()
-        follow_guide(staging.store, "copy-db", nodes_of(shop) | copies)
+        follow_guide(staging.store, "separate-copy.sql", nodes_of(shop) | copies)
         assert count(unit.await_ready(), "ann").value == 2
     assert shop.sql("SELECT state FROM leasehold_objects.objects") == "1"
     for worker in shop.server.workers:
@@ -116,7 +115,7 @@ def test_d4_by_the_guide_the_bank_is_exact_through_the_failover_of_a_frozen_work
             shop.server.crash()
             shop.server.start()
         new.promote()
-        follow_guide(shop.store, "replica-1", {"worker-1": old, "replica-1": new})
+        follow_guide(shop.store, "fail-over.sql", {"worker-1": old, "replica-1": new})
         updated = time.monotonic()
 
         key = shop.new_key(partitions)
@@ -143,11 +142,11 @@ def test_d7_a_restore_point_of_a_running_bank_is_exact(shop):
     copies = start_copies(shop, "recovery_target_name=nightly", "recovery_target_action=promote")
     shop.start("a")
     with shop.bank():
-        follow_guide(shop.store, "citus_create_restore_point", {})
+        follow_guide(shop.store, "restore-point.sql", {})
     shop.stop("a")
     wait_for("the restore", lambda: all(it.sql("SELECT pg_is_in_recovery()") == "f" for it in copies.values()))
     shop.store = postgres_url(copies["copy-db"].port, shop.database)
-    follow_guide(shop.store, "copy-db", nodes_of(shop) | copies)
+    follow_guide(shop.store, "separate-copy.sql", nodes_of(shop) | copies)
     shop.start("b")
     stored = read_stored(shop.store)
     assert stored.ledgers and [*check_rows(stored), *check_messages(stored)] == []
@@ -184,11 +183,11 @@ def test_d5_the_guide_works_when_the_nodes_ask_for_passwords(shop):
         node.sql("CREATE DATABASE guide OWNER visits")
         node.admit("host all all samenet scram-sha-256")
         node.sql("SELECT pg_reload_conf()")
-        follow_guide(url(node), "CREATE EXTENSION", nodes)
-    follow_guide(url(shop.server), "citus_set_coordinator_host", nodes)
+        follow_guide(url(node), "prepare-node.sql", nodes)
+    follow_guide(url(shop.server), "register-nodes.sql", nodes)
     shop.store = url(shop.server, "visits:PASSWORD")
     distribute(shop.store, "--partitions", 2)
     shop.start("a")
     with shop.bank(with_faults=True):
-        follow_guide(url(shop.server), "citus_drain_node", nodes)
+        follow_guide(url(shop.server), "add-and-remove.sql", nodes)
     assert shop.sql("SELECT DISTINCT nodeport FROM pg_dist_shard_placement") == str(nodes["worker-3"].port)
