@@ -67,7 +67,7 @@ def test_the_events_of_the_conversation_are_not_held_back(units: LocalUnits) -> 
 
 @pytest.mark.slow
 def test_the_manuals_output_is_not_held_back(units: LocalUnits) -> None:
-    samples = block(PAGE, "@chats.task") + block(PAGE, "StreamingResponse")
+    samples = block(PAGE, "output=str") + block(PAGE, "StreamingResponse")
     program = units.folder / "sample.py"
     program.write_text(PROGRAM.format(samples=samples))
 

@@ -1,6 +1,6 @@
 """The manual's samples of calls, entries, messages and tasks, as it has them. `manual.rs` has those in Rust.
 
-A page's definitions go into an executor and into a worker. The worker runs the page's other samples.
+A part's definitions go into an executor and into a worker. The worker runs the part's other samples.
 """
 
 import json
@@ -18,6 +18,18 @@ from testbed.waiting import PATIENCE
 
 PACKAGE = ROOT / "clients/typescript"
 KINDS = {"calls": "stock", "entries": "rooms", "messages": "accounts", "tasks": "chats"}
+# The parts that are less than a page, as (page, the heading of their first section, the heading after their last).
+PARTS = {
+    "calls": ("methods", "Defining a method", "Blocks"),
+    "messages": ("messages", "Sending a message", "A recurring job"),
+    "tasks": ("tasks", "", "Outputs"),
+    "outputs": ("tasks", "Outputs", "Testing"),
+}
+# The manual joins as under `up`. These executors have separate managers, so `join` also needs addresses.
+ADDRESSES = {
+    "python": ("join(", 'join("m1:7470", address="10.0.0.7:8080", store="postgres://app@db/shop", '),
+    "node": ("join({", 'join("m1:7470", { address: "10.0.0.7:8080", store: "postgres://app@db/shop",'),
+}
 FENCES = {"python": "python", "node": "ts"}
 IMPORTS = {
     "python": """
@@ -72,8 +84,6 @@ assert [await say.call("lobby", "ann", text) for text in "abc"] == [1, 2, 3]
 assert [await trim.call("lobby", keep) for keep in (5, 2, 2)] == [0, 1, 0]
 sent = asyncio.Queue()
 socket = type("Socket", (), {"send_json": staticmethod(sent.put)})
-showing = asyncio.create_task(show(socket))
-assert await sent.get() == {}
 streaming = asyncio.create_task(stream(socket, None))
 first, second = await sent.get(), await sent.get()
 resuming = asyncio.create_task(stream(socket, first["cursor"]))
@@ -83,23 +93,17 @@ loading = asyncio.create_task(load(lines, ready))
 await ready.wait()
 assert [line.text for line in lines] == ["b", "c"]
 await say.call("lobby", "bob", "d")
-await forget.call("lobby", 4)
-assert await lobby.map("latest").all() == [("bob", 4)]
+assert await lobby.map("latest").all() == [("ann", 3), ("bob", 4)]
 """,
     ("entries", "node"): """
 assert.deepEqual([state, newest, number], [{}, [], undefined]);
 for (const text of "abc") await say.call("lobby", "ann", text);
-assert.deepEqual([await trim.call("lobby", 5), await trim.call("lobby", 2), await trim.call("lobby", 2)], [0, 1, 0]);
 const next = (seen: string | null) =>
   new Promise<string>((send) => stream({ send } as WebSocket, seen, new AbortController().signal)).then(JSON.parse);
 const first = await next(null);
-assert.deepEqual([first.text, (await next(first.cursor)).text], ["b", "c"]);
-const lines: Line[] = [];
-await new Promise<void>((ready) => load(lines, ready));
-assert.deepEqual(lines.map((line) => line.text), ["b", "c"]);
+assert.deepEqual([first.text, (await next(first.cursor)).text], ["a", "b"]);
 await say.call("lobby", "bob", "d");
-await forget.call("lobby", 4);
-assert.deepEqual(await lobby.map("latest").all(), [["bob", 4]]);
+assert.deepEqual(await lobby.map("latest").all(), [["ann", 3], ["bob", 4]]);
 """,
     ("messages", "python"): """
 await transfer.call("ann", "bob", 30)
@@ -132,10 +136,14 @@ assert.deepEqual(await chats.at("ann").log("answer").page(), [[1, "a"], [2, "b"]
 }
 
 
-def samples(page, language, section=""):
-    text = (ROOT / f"docs/build/{page}.md").read_text()
+def samples(part, language, section=""):
+    """The samples of a part, or those of one section of its page."""
+    page, first, end = PARTS.get(part, (part, "", ""))
+    text = (ROOT / f"docs/objects/{page}.md").read_text()
     if section:
-        text = text.split(f"\n## {section}\n")[1].split("\n## ")[0]
+        text = re.split("\n##+ ", re.split(f"\n##+ {section}\n", text)[1])[0]
+    else:
+        text = text[text.index(f"\n## {first}\n") if first else 0 : text.index(f"\n## {end}\n") if end else None]
     found = re.findall(f"```{FENCES[language]}\n(.*?)```", text, re.DOTALL)
     return [re.sub(r"^import .*;\n", "", it, flags=re.MULTILINE) for it in found]
 
@@ -191,7 +199,7 @@ def test_the_manuals_samples_do_what_it_says(page, language, tmp_path_factory, m
             return text.replace("postgres://app@db/shop", f"sqlite:{folder}/shop.db")
 
         programs = {
-            "executor": program(EXECUTOR[language].format(join=join, port=port)),
+            "executor": program(EXECUTOR[language].format(join=join.replace(*ADDRESSES[language]), port=port)),
             "worker": program(script(language, [*steps, CHECKS[page, language]])),
         }
         executor, worker = build(folder, language, programs)

@@ -67,7 +67,6 @@ def test_the_manuals_job_gets_no_warning_and_a_restart_neither_doubles_nor_delay
 
 def test_the_manuals_job_is_the_one_that_these_tests_run() -> None:
     section = (ROOT / "docs/objects/messages.md").read_text().split("\n## A recurring job\n")[1].split("\n## ")[0]
-    samples = dict(blocks_in(section))
-    for fence, name in {"python": "job.py", "ts": "job.mjs", "rust": "job.rs"}.items():
-        program = re.sub(r"\s", "", SOURCE.with_name(name).read_text())
-        assert [it for it in samples[fence].split("\n\n") if re.sub(r"\s", "", it) not in program] == []
+    ((_, sample),) = blocks_in(section)
+    program = re.sub(r"\s", "", SOURCE.with_name("job.py").read_text())
+    assert [it for it in sample.split("\n\n") if re.sub(r"\s", "", it) not in program] == []
