@@ -8,12 +8,17 @@ from pathlib import Path
 README = Path(__file__).resolve().parents[1] / "README.md"
 
 
+def first_block(language: str) -> str:
+    return README.read_text().partition(f"```{language}\n")[2].partition("```")[0]
+
+
 def main(binaries: Path, folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
-    program = folder / "visits.py"
-    program.write_text(README.read_text().partition("```python\n")[2].partition("```")[0])
+    program, tables = folder / "visits.py", folder / "tables.sql"
+    program.write_text(first_block("python"))
+    tables.write_text(first_block("sql"))
     command = [str(binaries / "shard-manager"), "dev", "--copies", "2", "--key", "path:/{key}", "--keep", str(folder)]
-    command += ["--", os.path.relpath(sys.executable), str(program)]
+    command += ["--ddl", str(tables), "--", os.path.relpath(sys.executable), str(program)]
     print(shlex.join(command), flush=True)
     os.execv(command[0], command)
 

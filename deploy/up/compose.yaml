@@ -16,7 +16,8 @@ services:
   postgres:
     image: postgres:15
     environment: {POSTGRES_USER: visits, POSTGRES_PASSWORD: "${PASSWORD:?}"}
-    volumes: ["data:/var/lib/postgresql/data"]
+    # The image runs tables.sql once, when it creates the database.
+    volumes: ["data:/var/lib/postgresql/data", "./tables.sql:/docker-entrypoint-initdb.d/tables.sql:ro"]
     restart: unless-stopped
   balancer:
     image: haproxy:2.6

@@ -58,7 +58,7 @@ function assertRefused(t, edits, faults) {
 }
 
 for (const [words, target] of [
-  ["rollout halts", "docs/run/troubleshooting.html"],
+  ["rollout halts", "docs/operate/runbook.html"],
   ["stall_timeout", "api/python/leasehold.html"],
   ["stallTimeoutMs", "interfaces/JoinOptions.html"],
 ]) {
@@ -76,19 +76,19 @@ test("the navigation has the index's sections, and its pages in its order", asyn
   const page = await open(t, "docs/index.html");
   const addresses = (links) => page.locator(links).evaluateAll((all) => all.map((link) => link.href));
   const sections = await page.locator(".md-nav--primary > ul > li > label.md-nav__link").allTextContents();
-  const expected = ["Start", "Build", "Run", "Agents", "Reference", "Internals", "API"];
+  const expected = "Start Languages Objects Live Ownership Deploy Operate Agents Reference Internals API".split(" ");
   assert.deepEqual(sections.map((title) => title.trim()).slice(-expected.length), expected);
-  const listed = await addresses("article td:first-child a");
+  const listed = await addresses("article ul > li > a");
   assert.ok(listed.length > 40, `the index lists ${listed.length} pages`);
   const navigation = await addresses('.md-nav--primary nav a:not([href*="#"])');
   assert.deepEqual(navigation.slice(0, listed.length), listed);
 });
 
 test("a link to a source file shows its whole text", async (t) => {
-  const page = await open(t, "docs/library.html");
-  await page.getByRole("link", { name: "examples/counter.rs" }).first().click();
-  await page.waitForURL(/counter\.rs\.html/);
-  assert.equal(await page.locator("article pre code").textContent(), readFileSync("examples/counter.rs", "utf8"));
+  const page = await open(t, "docs/languages/rust.html");
+  await page.getByRole("link", { name: "examples/carts.rs" }).first().click();
+  await page.waitForURL(/carts\.rs\.html/);
+  assert.equal(await page.locator("article pre code").textContent(), readFileSync("examples/carts.rs", "utf8"));
 });
 
 test("a link to a missing page or source file fails the build", (t) => {
@@ -97,8 +97,8 @@ test("a link to a missing page or source file fails the build", (t) => {
 });
 
 test("a missing anchor, or a script from another host, fails the build", (t) => {
-  const text = '[a](layers.md#gone) <a href="gone.html">b</a> <script src="https://other.invalid/a.js"></script>\n\n';
-  const faults = ["broken anchor: layers.html#gone", "broken link: gone.html", "loads from another host"];
+  const text = '[a](glossary.md#gone) <a href="gone.html">b</a> <script src="https://other.invalid/a.js"></script>\n\n';
+  const faults = ["broken anchor: glossary.html#gone", "broken link: gone.html", "loads from another host"];
   assertRefused(t, [["docs/start/concepts.md", "\n\n", text]], faults);
 });
 

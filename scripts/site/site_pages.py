@@ -23,7 +23,7 @@ COPIED = (".png", ".jpg", ".svg", ".json")
 CODE_OR_LINK = re.compile(r"(?P<ticks>`+).*?(?P=ticks)|\]\((?P<link>[^)\s]+)\)", re.DOTALL)
 NOT_SEARCHED = "---\nsearch:\n  exclude: true\n---\n\n"
 INDEX = "docs/README.md"
-INDEX_ROW = re.compile(r"^\| \[(.+?)\]\((.+?)\) \|", re.MULTILINE)
+INDEX_LINE = re.compile(r"^- \[(.+?)\]\((.+?)\)$", re.MULTILINE)
 
 
 def page_of(path: str) -> str:
@@ -75,13 +75,13 @@ def stage(root: Path, folder: Path) -> list[str]:
 
 
 def navigation(root: Path) -> list[object]:
-    """A section for each of the index's, with the pages of its table, and one for the generated reference."""
+    """A section for each of the index's, with the pages of its list, and one for the generated reference."""
     sections = []
     for part in (root / INDEX).read_text().split("\n## ")[1:]:
         section = part.partition("\n")[0]
-        rows = INDEX_ROW.findall(part)
-        if not rows:
-            raise SystemExit(f"{INDEX}: the section {section} has no table of pages")
-        sections.append({section: [{title: page_of(f"docs/{path}")} for title, path in rows]})
+        listed = INDEX_LINE.findall(part)
+        if not listed:
+            raise SystemExit(f"{INDEX}: the section {section} has no list of pages")
+        sections.append({section: [{title: page_of(f"docs/{path}")} for title, path in listed]})
     reference = {"API": [{title: page} for title, page in REFERENCE.values()]}
     return [{"Leasehold": "README.md"}, {"Manual": INDEX}, *sections, reference]

@@ -52,10 +52,10 @@ def import_etcd(check):
 
 
 def check_compose(check):
-    say("Compose, as docs/start/quickstart.md says")
+    say("Compose, as deploy/compose/README.md says")
     os.environ.update(COMPOSE_FILE=f"{ROOT}/deploy/compose/compose.yaml", ETCD_IMAGE=import_etcd(check))
     shell = compose_shell(check, check.folder)
-    [start] = [block for block in blocks("docs/start/quickstart.md") if "docker compose up" in block[1]]
+    [start] = [block for block in blocks("deploy/compose/README.md") if "docker compose up" in block[1]]
     run_block(shell, *start)
 
     say("a caller without a token is refused; the counter survives its owner")

@@ -20,6 +20,7 @@ from pathlib import Path
 from release import notices
 from release.support import Check
 from testbed.calls import call
+from testbed.pages import blocks
 from testbed.paths import ROOT
 from testbed.ports import free_port
 from testbed.waiting import wait_for
@@ -73,6 +74,7 @@ def follow(page, check, environment):
     folder, port, counts = check.folder, free_port(), Counter()
     program, commands, curl = first_example(page)
     (folder / "visits.py").write_text(program)
+    (folder / "tables.sql").write_text("".join(text for language, text in blocks(page) if language == "sql"))
     [command] = (it for it in commands if "visits.py" in it)
     dev, gateway = start(check, command, environment | {"PORT": str(port)}), f"127.0.0.1:{port}"
     wait_for("the banner", lambda: dev.must_run() or f"HTTP http://{gateway}" in dev.log.read_text())

@@ -50,15 +50,16 @@ const JOIN_WITH_STORE = `
   };
 `;
 
-for (const [module, name, heading] of [
-  ["express4", "express", "Express"],
-  ["express", "express", "Express"],
-  ["fastify", "Fastify", "Fastify"],
+const MANUAL = readFileSync("docs/languages/typescript.md", "utf8");
+const [, EXPRESS] = MANUAL.split("### Express")[1].match(/```js\n(.*?)```/s);
+const [, FASTIFY] = readFileSync(join(PACKAGE, "examples/servers/fastify.mjs"), "utf8").split("await join();");
+
+for (const [module, name, setup] of [
+  ["express4", "express", EXPRESS],
+  ["express", "express", EXPRESS],
+  ["fastify", "Fastify", FASTIFY],
 ]) {
   test(`${module}, set up as in the manual: orderly moves fail no POST of 100 kB, and double none`, async (t) => {
-    const [, setup] = readFileSync("docs/languages/typescript.md", "utf8")
-      .split(`### ${heading}`)[1]
-      .match(/```js\n(.*?)```/s);
     const source = `import ${name} from "${module}"; ${PRELUDE} ${JOIN_WITH_STORE} ${setup}`;
     const { processes, gateway, start } = await project(t, source);
     const copies = [await start()];

@@ -1,4 +1,4 @@
-/** The manual's samples of servers, as it has them: what they call saved is stored. */
+/** The servers of the manual and of examples/servers, as written: what they call saved is stored. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -14,7 +14,6 @@ import { Hono } from "hono";
 import { keyFromPath, type Objects, ShardMiddleware } from "leasehold";
 import { WebSocket, WebSocketServer } from "ws";
 import { running } from "./chat.js";
-import { listening } from "./serving.js";
 import { gate } from "./support.js";
 
 const MANUAL = readFileSync(new URL("../../../../docs/languages/typescript.md", import.meta.url), "utf8");
@@ -22,11 +21,21 @@ const CART = { tea: 2 };
 const express4: unknown = createRequire(import.meta.url)("express4");
 const AsyncFunction = (async () => {}).constructor as FunctionConstructor;
 
-/** Runs the first sample under `heading` with the variables of `scope`, until the test ends. */
-async function runSample(heading: string, scope: object): Promise<void> {
-  const [, source] = MANUAL.split(`### ${heading}`)[1]?.match(/```js\n(.*?)```/s) ?? assert.fail(`no ${heading}`);
+/** The first sample under `heading` in the manual. */
+function sampleUnder(heading: string): string {
+  return MANUAL.split(`### ${heading}`)[1]?.match(/```js\n(.*?)```/s)?.[1] ?? assert.fail(`no ${heading}`);
+}
+
+/** What an example does after it has joined. */
+function example(name: string): string {
+  const text = readFileSync(new URL(`../../examples/servers/${name}.mjs`, import.meta.url), "utf8");
+  return text.split("const shards = await join();")[1] ?? assert.fail(`${name} does not join`);
+}
+
+/** Runs `source` with the variables of `scope`, until the test ends. */
+async function runSample(source: string, scope: object): Promise<void> {
   const variables = { ShardMiddleware, keyFromPath, createServer, host: "127.0.0.1", port: 0, ...scope };
-  await new AsyncFunction(...Object.keys(variables), `${source}`)(...Object.values(variables));
+  await new AsyncFunction(...Object.keys(variables), source)(...Object.values(variables));
 }
 
 /** A testkit that tells which objects a sample has declared. */
@@ -48,8 +57,8 @@ async function watched() {
   return { cluster, shards, readAfterMove };
 }
 
-/** Serves a sample of a framework, and returns a function that posts the cart to it. */
-async function serveSample(t: TestContext, heading: string, scope: { shards: object }) {
+/** Serves a sample, and returns the address and path of a cart. */
+async function serveSample<Scope extends { shards: object }>(t: TestContext, source: string, scope: Scope) {
   const stopped = gate();
   t.after(() => stopped.open());
   const started = new Promise<Server>((resolve, reject) => {
@@ -58,27 +67,27 @@ async function serveSample(t: TestContext, heading: string, scope: { shards: obj
       return stopped.opened;
     };
     Object.assign(scope.shards, { runUntilSignal });
-    runSample(heading, scope).catch(reject);
+    runSample(source, scope).catch(reject);
   });
 
   const server = await started;
   t.after(() => server.close().closeAllConnections());
   if (!server.listening) await once(server, "listening");
-  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/carts/ann`;
-  const headers = { "content-type": "application/json" };
-  return (cart: object) => fetch(url, { method: "POST", headers, body: JSON.stringify(cart) });
+  return `127.0.0.1:${(server.address() as AddressInfo).port}/carts/ann`;
 }
 
-for (const [name, heading, framework] of [
-  ["Express 4", "Express", { express: express4 }],
-  ["Express 5", "Express", { express }],
-  ["Fastify", "Fastify", { Fastify }],
-  ["Hono", "Hono", { Hono, getRequestListener }],
+for (const [name, source, framework] of [
+  ["Express 4", sampleUnder("Express"), { express: express4 }],
+  ["Express 5", sampleUnder("Express"), { express }],
+  ["Fastify", example("fastify"), { Fastify }],
+  ["Hono", example("hono"), { Hono, getRequestListener }],
 ] as const) {
   test(`the manual's sample for ${name} answers "saved" only for a cart that outlives a move`, async (t) => {
     t.mock.method(console, "error", () => {});
     const { cluster, shards, readAfterMove } = await watched();
-    const post = await serveSample(t, heading, { shards, ...framework });
+    const url = `http://${await serveSample(t, source, { shards, ...framework })}`;
+    const headers = { "content-type": "application/json" };
+    const post = (cart: object) => fetch(url, { method: "POST", headers, body: JSON.stringify(cart) });
     assert.deepEqual(await (await post(CART)).json(), { saved: "ann" });
 
     cluster.failNextCommit({ stored: false });
@@ -90,10 +99,9 @@ for (const [name, heading, framework] of [
 test('the manual\'s sample for WebSockets answers "saved" only for a cart that outlives a move', async (t) => {
   t.mock.method(console, "error", () => {});
   const { cluster, shards, readAfterMove } = await watched();
-  const { server, url } = await listening(t);
-  await runSample("WebSockets", { shards, server, WebSocketServer });
+  const address = await serveSample(t, example("websockets"), { shards, WebSocketServer });
 
-  const client = new WebSocket(`${url}/carts/ann`);
+  const client = new WebSocket(`ws://${address}`);
   const heard: unknown[] = [];
   client.on("message", (data) => heard.push(JSON.parse(String(data))));
   await once(client, "open");

@@ -63,7 +63,7 @@ await join("127.0.0.1:1", { name: "a" }).catch((error) => console.log(error.code
 
 def documented_files(command):
     """The files that an install command of the manual names."""
-    return run("sh", "-c", documented(command).replace(command, r"printf '%s\n'")).splitlines()
+    return run("sh", "-c", documented(f"{command} RELEASE").replace(command, r"printf '%s\n'")).splitlines()
 
 
 def npm_install(folder, *arguments):

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from release.kubernetes.cluster import create, shell
+from testbed.paths import ROOT
 from testbed.processes import Child, Group
 from testbed.stores.etcd import etcd_command
-from testbed.stores.postgres import PostgresServer
+from testbed.stores.postgres import PostgresServer, psql
 
 NODE = "10.244.0.1"
 
@@ -46,13 +47,14 @@ def _publish(name: str, port: int, target_port: int, **metadata: str) -> None:
 
 @contextlib.contextmanager
 def postgres() -> Iterator[int]:
-    """An empty database at postgres:5432, with the password $PASSWORD."""
+    """A database at postgres:5432, with the password $PASSWORD and only the table of the README's program."""
     with tempfile.TemporaryDirectory() as folder, Node() as node:
         server = PostgresServer(node, role="leasehold")
         server.data = Path(folder, "data")
         server.start()
         server.sql(f"ALTER ROLE leasehold PASSWORD '{os.environ['PASSWORD']}'")
         server.sql("CREATE DATABASE leasehold")
+        psql([*server.client("psql"), "--dbname=leasehold"], (ROOT / "deploy/up/tables.sql").read_text())
         server.admit("host all all samenet scram-sha-256")
         server.crash()
         server.start()

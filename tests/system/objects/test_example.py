@@ -3,6 +3,7 @@
 import contextlib
 import re
 import signal
+import sqlite3
 import sys
 from pathlib import Path
 
@@ -51,3 +52,5 @@ def test_u8_the_readmes_service_keeps_its_count_through_a_kill_and_a_new_manager
         assert (first["visits"], second["visits"]) == (1, 2) and first["pid"] != second["pid"]
     with example(tmp_path, "second") as (visit, _):
         assert visit()["visits"] == 3
+    with contextlib.closing(sqlite3.connect(tmp_path / "objects.db")) as database:
+        assert database.execute("SELECT name, count FROM visitors").fetchall() == [("alice", 3)]
