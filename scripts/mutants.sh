@@ -1,6 +1,8 @@
 #!/bin/sh
 # Breaks the deciding code one expression at a time and runs the tests that judge it: `scripts/mutants.sh [PACKAGE]`, one of model,
-# actors, agents and persistence, or all of them. What survives stands in docs/internals/testing.md, or is a missing test.
+# actors, agents and persistence, or all of them. What survives is a missing test, except for changes to `Debug` output,
+# reserved capacities and `StateRows::has_executor`, and `<=` for `<` in `call_soon`, `level`, `answered`, `append_straight`
+# and the audit's `chunk`.
 # `scripts/mutants.sh model SAMPLE SEED` runs only SAMPLE of the model's mutants.
 set -euf
 cargo=${CARGO:-cargo}

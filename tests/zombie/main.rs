@@ -2,7 +2,7 @@
 //!
 //! For each backend a cluster of real processes serves callers without a pause, while one executor after the other is frozen with an
 //! append under way, replaced, and thawed. What the callers were answered must fit one order of events, the store must pass
-//! `shard-executor oplog check`, and each acknowledged append must stand in it once (docs/internals/testing.md). The exit code is 0 if all of it is so.
+//! `shard-executor oplog check`, and each acknowledged append must stand in it once. The exit code is 0 if all of it is so.
 
 mod story;
 

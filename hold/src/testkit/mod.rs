@@ -4,8 +4,8 @@
 //! *request* from its input, runs until all its tasks wait, and writes one *response*. Its time is paused, and passes
 //! only as far as the request says. To the package, it is thus a function that returns at once.
 //!
-//! One process serves any number of independent *clusters*, usually one for each test. docs/internals/testkits.md has
-//! the fields of requests and responses.
+//! One process serves any number of independent *clusters*, usually one for each test. `protocol` has the fields of
+//! requests and responses.
 
 mod cluster;
 mod logs;

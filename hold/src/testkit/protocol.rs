@@ -1,4 +1,6 @@
-//! The requests and responses of a testkit. docs/internals/testkits.md describes each field.
+//! The requests and responses of a testkit. Each is one line of JSON.
+//!
+//! The package blocks until the response comes. After 60 s it kills this process, and the next testkit starts another.
 
 use leasehold_objects_storage::tables::NamedRow;
 use serde::{Deserialize, Serialize, Serializer};
@@ -7,23 +9,28 @@ use std::sync::Arc;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Request {
+    /// A number that the package chooses.
     pub cluster: u64,
     /// The clusters that the package no longer needs.
     #[serde(default)]
     pub closed: Vec<u64>,
+    /// Opens the cluster.
     pub open: Option<Options>,
-    /// The package's steady time since it has opened the cluster.
+    /// The package's steady time since it has opened the cluster. The holder's own timers run up to it, or until one of
+    /// them writes a line.
     #[serde(default)]
     pub uptime_ms: u64,
     /// What the application has written on its connection for objects.
     #[serde(default)]
     pub lines: String,
+    /// It is carried out last.
     pub command: Option<Command>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Options {
+    /// The package's release, such as `0.2.0`, if it knows it. The binary must be of the same.
     pub release: Option<String>,
     pub shard_count: u32,
     pub grace_ms: u64,
@@ -33,26 +40,34 @@ pub(super) struct Options {
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum Command {
+    /// Opens the connection for objects, which has no `hello`. Rows and the clock outlive it.
     Connect,
     Disconnect,
+    /// Reports the stage of an assignment. A shard's next epoch is higher by two or more.
     Shard {
         shard: u32,
         epoch: u64,
         stage: Stage,
     },
     Step(Step),
+    /// Hides the outcome of one more commit.
     FailNextCommit {
         stored: bool,
     },
+    /// Interrupts the object's attempts, and gives their number.
     Interrupt {
         kind: Arc<str>,
         key: Arc<str>,
     },
+    /// Gives the rejected messages.
     Kept,
+    /// Gives a failure that no step has reported, if there is one.
     Failure,
+    /// Makes writes wait, fail or work again.
     Health {
         health: Health,
     },
+    /// Runs SQL on the user's tables. The parameters are cells. Without any, `sql` may have several statements.
     Sql {
         sql: String,
         #[serde(default)]
@@ -72,7 +87,7 @@ pub(super) enum Stage {
     Lost,
 }
 
-/// One step of `deliver` or `advance`.
+/// One step of `deliver` or `advance`. The package repeats it until the response has no [`Outcome`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Step {
@@ -102,7 +117,7 @@ pub(super) struct Response {
     pub now_ms: i64,
     /// When the package must send the next request, so that the holder's own timers run.
     pub next_uptime_ms: u64,
-    /// The shards whose assignments the holder has finished.
+    /// The shards whose assignments the holder has finished. Only then may one be assigned again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -115,10 +130,11 @@ pub(super) struct Response {
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Outcome {
-    /// The work that a step must wait for.
+    /// The work that a step must wait for. The package steps again after its next request.
     Busy(String),
-    /// How far a step has moved the clock.
+    /// How far a step has moved the clock. The package lets new attempts begin, and steps again.
     MovedMs(i64),
+    /// The package raises it.
     Failure(String),
     Interrupted(usize),
     Kept(Vec<KeptMessage>),

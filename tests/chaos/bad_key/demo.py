@@ -3,6 +3,13 @@
 Each row runs app.py, app.mjs or app.rs as units of `shard-manager up` on a PostgreSQL of its own. The judges are the
 callers, the log, `status`, the metrics and SQL. Exit code 0: every row has shown what it must. The logs of a row that
 failed are kept.
+
+With a bad key, the log must name it, at most three processes may be struck, and every other key must take an edit
+soon. The hold must show in `status`, spare the key's other work, and outlast a restart of all units. After a fix and
+`objects retry`, no edit may be missing.
+
+The full rows need a quiet machine, because a loop that gets too little of a core is not struck. A short run sleeps in
+place of a loop, and judges no time.
 """
 
 import sys

@@ -3,6 +3,14 @@
 The ledger of `make trial NAME=soak` runs as units of `shard-manager up` behind HAProxy. Callers and SQL are the judges. Exit code 0:
 every row kept its bounds. The logs of a row that failed are kept. It needs what tests/chaos/up/demo.py needs, and
 /dev/net/tun.
+
+Within 60 s, the ready units must be any largest group that reach each other and the database. The logs of the others
+and `status` must name the link. No call may fail from then on. After healing, all units must own shards, with no
+restart and no lost or doubled write. A unit with a slow database link or a single session may either serve or step
+aside.
+
+Seeds skip the sets in which no group can serve, or a unit cannot tell its broken link from an outage of the database.
+Behind sidecars, they draw no flapping between units.
 """
 
 import argparse

@@ -6,6 +6,10 @@ meanwhile, and then through the faults of faults.py. The seed chooses the order 
 pauses, but cannot repeat the timing. The judges are SQL and what the clients have heard. A further row for each
 language takes the gate out, and must lose edits. Exit code 0: every row has shown what it must. The logs of a row that
 failed are kept.
+
+Whatever a client has heard must be stored, no instance's save may follow its successor's load, and each edit must be
+stored once, in its sender's order. After each act, a newcomer's snapshot must have every acknowledged value, every
+socket must answer or close, and a close code may blame only the client that has caused it.
 """
 
 import sys

@@ -3,6 +3,9 @@
 It begins with an upgrade from the last release, and ends with a rollback. After each round of faults, service must return
 in time, the books must be exact, and memory and sessions flat. Several seeds run at once. Exit code 0: all held.
 A failure prints its seed and its faults, and keeps the logs. It needs what tests/chaos/up/demo.py needs.
+
+It restarts processes too often to see a slow leak. It never draws two faults of the database together, nor a former
+primary with a stop of all units. To repeat the rounds that a failure prints, give them as ROUND="laptop+unit-frozen".
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """Kill, freeze and restart a real cluster while it counts every word of a text; every count must come out exact.
 
 One manager (SQLite), four executors that share one directory of oplogs, and one gateway run as processes on loopback.
-`docs/internals/testing.md` says what each fault is, how each bound follows from the protocol, and how "not served" is measured. Exit
+"Demos" in `tests/README.md` says how each bound follows from the protocol, and how "not served" is measured. Exit
 code 0: all counts were exact, no caller saw an error, and no shard was without service for longer, or moved more often,
 than the protocol allows. Every process is ended; the folder is removed, or kept with its logs when something failed.
 """

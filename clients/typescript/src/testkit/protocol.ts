@@ -1,4 +1,4 @@
-/** The requests and responses of `shard-executor testkit`. docs/internals/testkits.md describes each field. */
+/** The requests and responses of `shard-executor testkit`. hold/src/testkit/protocol.rs describes each field. */
 
 import type { JsonText } from "../core/wire.js";
 
