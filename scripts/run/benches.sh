@@ -1,4 +1,4 @@
-# The figures of docs/reference/benchmarks.md.
+# The benchmarks of tests/bench/README.md.
 
 BENCH=$TARGET/$PROFILE/examples/bench
 
@@ -17,9 +17,11 @@ bench-tools() { ## only install what the benchmarks need
   fi
 }
 
-bench-figures() { ## the default: one JSON line per figure, against a baseline of the same run; ONLY="FIGURE …" for some
+bench-figures() { ## the default: one JSON line per figure, against a baseline of the same run; ONLY="FIGURE …" or ONLY=page for some
   bench-tools
   build_bench
+  [[ $ONLY != page ]] || ONLY=$($PYTHON scripts/benchmarks.py --figures)
+  $PYTHON scripts/benchmarks.py --machine "$PROFILE"
   exec "$BENCH" $ONLY
 }
 

@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 const PYTHON: &str = "target/python/bin/python";
+/// What `objects/figures.py` has printed so far.
+static LINES: Mutex<Vec<Value>> = Mutex::new(Vec::new());
 
 fn output_of(program: &str, arguments: &[&str]) -> Result<String> {
     let (root, binary) = (std::path::Path::new(env!("CARGO_MANIFEST_DIR")), binary()?);
@@ -71,7 +73,6 @@ pub async fn lost_machines(figure: &str) -> Result<Measured> {
 
 /// One of the figures of `objects/figures.py`, which may have been measured along with an earlier one.
 pub async fn objects(figure: &str) -> Result<Measured> {
-    static LINES: Mutex<Vec<Value>> = Mutex::new(Vec::new());
     let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
     if !lines.iter().any(|line| line["name"] == figure) {
         for line in output_of(PYTHON, &["-B", "tests/bench/objects/figures.py", figure])?.lines() {
@@ -79,4 +80,10 @@ pub async fn objects(figure: &str) -> Result<Measured> {
         }
     }
     measured(lines.iter().find(|line| line["name"] == figure).ok_or("the script has not printed it")?)
+}
+
+/// The value and the baseline in each language, if `objects/figures.py` has measured this figure. Otherwise null.
+pub fn languages(figure: &str) -> Value {
+    let lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+    lines.iter().find(|line| line["name"] == figure).map_or(Value::Null, |line| line["languages"].clone())
 }

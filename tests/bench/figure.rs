@@ -54,7 +54,7 @@ impl Bound {
     }
 }
 
-/// One line of the table in docs/reference/benchmarks.md.
+/// One thing that is measured.
 pub struct Figure {
     /// Its name on the command line.
     pub name: &'static str,
@@ -246,7 +246,7 @@ fn rounded(number: f64) -> serde_json::Value {
 }
 
 impl Outcome {
-    /// `{"name","value","unit","baseline","ratio","bound","aim","holds"}`. A figure without a bound or an aim has null there.
+    /// `{"name","value","unit","baseline","ratio","bound","aim","holds","languages"}`. What a figure lacks is null.
     pub fn line(&self) -> serde_json::Value {
         let Measured { value, baseline } = self.measured;
         serde_json::json!({
@@ -258,6 +258,7 @@ impl Outcome {
             "bound": self.figure.bound.limit(),
             "aim": self.figure.aim,
             "holds": holds(self.figure.bound, self.measured),
+            "languages": crate::clients::languages(self.figure.name),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The figures of docs/reference/benchmarks.md: `make bench`, or `make bench ONLY="NAME …"`.
+//! The figures of tests/bench/README.md: `make bench`, or `make bench ONLY="NAME …"`.
 //!
 //! One JSON line per figure on standard output, progress and a summary on standard error. Every baseline is measured in
 //! the same run, in rounds that alternate with those of the subject, so that a noisy machine hits both. The exit code is 1

@@ -1,6 +1,6 @@
 """Measures one figure of objects in Python and Node.js, and prints that of the worse language as one JSON line.
 
-Figures that are measured along with it get a line too.
+The line also has each language's result. Figures that are measured along with it get a line too.
 Run it with target/python/bin/python; BIN names the folder of the binaries. Details go to the standard error.
 ../figure.rs has the bounds. The programs that are measured are in programs/ and workerd/.
 """
@@ -106,6 +106,10 @@ FIGURES = {
 }
 
 
+def fields(figure: Figure) -> dict[str, float]:
+    return {"value": round(figure.value, 2), "baseline": round(figure.baseline, 2)}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("name", choices=FIGURES)
@@ -113,7 +117,7 @@ def main() -> None:
     parser.add_argument("--scale", type=float, default=1, help="0.01 tries the script in seconds")
     options = parser.parse_args()
     exit_on_signals()
-    plan, figures = FIGURES[options.name], defaultdict(list)
+    plan, figures = FIGURES[options.name], defaultdict(dict)
     if not options.scale > 0:
         parser.error("--scale must be above 0")
     if options.language not in (None, *plan.languages):
@@ -123,12 +127,12 @@ def main() -> None:
             measured = plan.measure(bench)
         for name, figure in measured.items() if isinstance(measured, dict) else [(options.name, measured)]:
             bench.say(f"{name}: {figure.value:.2f} against {figure.baseline:.2f}")
-            # The bounds are those of the packages.
-            if language != "rust" or options.language:
-                figures[name].append(figure)
+            figures[name][language] = figure
     for name, of_languages in figures.items():
-        value, baseline = FIGURES[name].worse(of_languages)
-        print(json.dumps({"name": name, "value": round(value, 2), "baseline": round(baseline, 2)}))
+        # The bounds are those of the packages.
+        bounded = [figure for language, figure in of_languages.items() if language != "rust" or options.language]
+        languages = {language: fields(figure) for language, figure in of_languages.items()}
+        print(json.dumps({"name": name, **fields(FIGURES[name].worse(bounded)), "languages": languages}))
 
 
 if __name__ == "__main__":
