@@ -32,10 +32,12 @@ check: ## linters and unit tests; installs nothing and starts no server
 lint: ## only the linters: rustfmt, clippy, ruff, mypy, tsc and Biome
 	$(STEP) lint
 
-fix: ## format, apply clippy's suggestions, and rewrite the samples
+fix: ## format, apply clippy's suggestions, and rewrite the samples and the reference
 	$(CARGO) fmt --all
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) run -p leasehold-config --example write_samples
+	$(if $(BIN),,$(COMPILE) build --locked --bins)
+	python3 -B scripts/reference.py
 
 test: ## install what is missing, lint, and run the tests that are not slow
 	$(STEP) test
@@ -64,7 +66,7 @@ test-api: ## fail if the lists of the public API are out of date
 check-macos: ## see that the binaries without etcd pass `cargo check` for macOS
 	scripts/check-macos.sh
 
-bench: ## measure; ONLY="FIGURE …" for some, NAME=list for other benchmarks
+bench: ## measure; ONLY="FIGURE …" or ONLY=page for some, NAME=list for others
 	@scripts/run.sh bench "$${NAME:-figures}"
 
 EXECUTORS ?= 10

@@ -88,19 +88,19 @@ impl ExecutorMetrics {
         );
         executor.register(
             "oplog_failures",
-            "Calls of the oplog store that failed or were not answered in time, by call",
+            "Failed calls of the oplog store, by call",
             all.oplog_failures.clone(),
         );
 
         executor.register("deletions", "Deletions that reached an agent, by outcome", all.deletions.clone());
         executor.register(
             "consultations",
-            "Times that an application was asked what a method comes to, by outcome",
+            "Calls to bridged applications, by outcome",
             all.consultations.clone(),
         );
         executor.register(
             "unknown_type_agents",
-            "Agents of gained shards left alone because this executor does not know their type",
+            "Agents that were skipped because their type is unknown",
             all.unknown_types.clone(),
         );
         executor.register(
@@ -124,17 +124,17 @@ impl ExecutorMetrics {
         );
         executor.register(
             "archived_bytes",
-            "Bytes of the compressed chunks that entries were moved into",
+            "Compressed size of archived entries",
             self.archived_bytes.clone(),
         );
         executor.register(
             "archive_failures",
-            "Moves to the archive layer, and sweeps of it, that failed, by call",
+            "Failures of the archive, by call: move, sweep",
             self.archive_failures.clone(),
         );
         executor.register(
             "archive_swept_objects",
-            "Objects removed from the archive because no oplog names them",
+            "Unreferenced blobs that were deleted",
             self.swept_objects.clone(),
         );
     }

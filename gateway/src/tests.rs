@@ -419,8 +419,8 @@ async fn unknown_paths_and_methods_are_problems_too() {
 /// The sections of `docs/reference/errors.md` that are the gateway's own: reason, status, `Retry-After`, details.
 fn documented() -> Vec<(String, String)> {
     let page = include_str!("../../docs/reference/errors.md");
-    let sections = page.split("\n## `").skip(1).filter_map(|section| section.split_once("`\n\n"));
-    let ours = sections.filter(|(_, text)| text.starts_with("HTTP "));
+    let sections = page.split("\n### `").skip(1).filter_map(|section| section.split_once("`\n\n"));
+    let ours = sections.filter(|(_, text)| text.contains(" | Retry-After "));
     ours.map(|(reason, text)| (reason.to_owned(), text.lines().next().unwrap_or_default().to_owned())).collect()
 }
 

@@ -161,7 +161,7 @@ impl Member {
     pub(crate) fn new(identity: Identity, fence: Fence, clock: SharedClock, life: CurrentLife) -> Self {
         let mut metrics = Registry::default();
         let unflushed = Counter::default();
-        let help = "Hand-overs that ended before on_revoked returned";
+        let help = "Hand-overs that ended before on_revoked returned, so buffered writes may be lost";
         metrics.register("leasehold_executor_unflushed_handovers", help, unflushed.clone());
 
         Self {

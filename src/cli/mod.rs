@@ -50,19 +50,19 @@ use std::str::FromStr;
 /// How a command ended, for scripts (`sysexits.h` where it has a number for it).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// 0: done.
+    /// 0: success.
     Fine,
-    /// 1: done, and the answer is "no": something failed or is degraded.
+    /// 1: something failed or is degraded.
     Failed,
-    /// 64: the command line is wrong.
+    /// 64: the command line is wrong, or has an unknown name.
     Usage,
-    /// 69: nobody answers.
+    /// 69: nobody answers, or the port belongs to something else.
     NobodyAnswers,
-    /// 75: may work in a moment.
+    /// 75: try again. The store is locked or down, or the outcome is unknown.
     TryAgain,
     /// 77: not permitted.
     NotPermitted,
-    /// 78: the configuration is wrong.
+    /// 78: the configuration is wrong, or does not match the store or the cluster.
     BadConfiguration,
 }
 

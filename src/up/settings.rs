@@ -75,22 +75,25 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PORT", env = "LEASEHOLD_CLUSTER_PORT", default_value_t = Self::CLUSTER_PORT)]
     #[arg(value_parser = number::<u16>(1, u16::MAX - GATEWAY_API))]
     cluster_port: u16,
-    /// The 1, 3 or 5 units that are the managers and witnesses, by stable names [default: every unit is a manager]
+    /// The 1, 3 or 5 units that are the managers and witnesses, by stable names, each as HOST or HOST:PORT
+    /// [default: every unit is a manager]
     #[arg(long, value_name = "HOST,...", env = "LEASEHOLD_PEERS", value_delimiter = ',')]
     peers: Vec<String>,
-    /// Keeps the files for a quick restart, PostgreSQL's timeline, and with --peers the cluster's secret [default: ~/.local/state/leasehold]
+    /// A local folder for a quick restart, PostgreSQL's timeline, and with --peers the cluster's secret
+    /// [default: STATE_DIRECTORY, else ~/.local/state/leasehold]
     #[arg(long, value_name = "FOLDER", env = "LEASEHOLD_STATE_DIR")]
     state_dir: Option<PathBuf>,
-    /// How long a stop may take. Let the platform wait longer before SIGKILL [default: 25s]
+    /// How long a stop may take, from 5s to 1h. Let the platform wait longer before SIGKILL [default: 25s]
     #[arg(long, value_name = "TIME", env = "LEASEHOLD_STOP_WITHIN", value_parser = stop_time)]
     stop_within: Option<Duration>,
     /// At a stop, send SIGTERM to the application's whole process group at once
     #[arg(long, env = "LEASEHOLD_SIGNAL_GROUP", value_parser = BoolishValueParser::new())]
     pub(super) signal_group: bool,
-    /// How many processes of the application to run, such as one for each core
+    /// How many processes of the application to run, such as one for each core; at most 256
     #[arg(long, value_name = "N", env = "LEASEHOLD_COPIES", default_value_t = 1, value_parser = number::<u16>(1, 256))]
     pub(crate) copies: u16,
-    /// The most database sessions that this unit keeps: at least 3, and one for each copy [default: 3, and up to 5 for each copy]
+    /// The most database sessions that this unit keeps: at least 3 plus one for each copy
+    /// [default: 3, and up to 5 for each copy]
     #[arg(long, value_name = "N", env = "LEASEHOLD_MAX_SESSIONS", value_parser = number::<u16>(1, u16::MAX))]
     max_sessions: Option<u16>,
     /// Kill an application that is silent for so long, or `never` [default: 30s, or twice its stall_timeout if longer;
@@ -100,7 +103,7 @@ pub(crate) struct Options {
     /// Exit with 75 when the database refuses the password and this unit can serve nothing
     #[arg(long, env = "LEASEHOLD_EXIT_ON_REFUSED_PASSWORD", value_parser = BoolishValueParser::new())]
     pub(super) exit_on_refused_password: bool,
-    /// Keep shards and readiness when a link to the database or to another unit is broken
+    /// Keep shards and readiness when a link to the database or to another unit is broken. Set it on all units or none
     #[arg(long, env = "LEASEHOLD_IGNORE_BROKEN_LINKS", value_parser = BoolishValueParser::new())]
     pub(super) ignore_broken_links: bool,
     /// The path of the public port that says whether this unit is ready

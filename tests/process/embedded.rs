@@ -1,4 +1,4 @@
-//! A manager inside another program, started as docs/reference/configuration.md says.
+//! A manager inside another program. docs/reference/configuration.md links this file as the example.
 
 use crate::processes::{Place, free_address, text, wait_for};
 use leasehold::serve::manager::ManagerProcess;

@@ -46,8 +46,8 @@ impl ElectionMetrics {
             all.failures.get_or_create(&OfCall { call: call.as_str() }).inc_by(0);
         }
 
-        registry.register("leasehold_campaign_failures", "Calls of the election that failed", all.failures.clone());
-        registry.register("leasehold_leadership_changes", "Leaderships won and lost here", all.changes.clone());
+        registry.register("leasehold_campaign_failures", "Failed calls of the election, by call", all.failures.clone());
+        registry.register("leasehold_leadership_changes", "Leaderships by change: gained, lost", all.changes.clone());
         registry.register_collector(Box::new(Age { acknowledged: Arc::clone(&all.acknowledged), clock }));
         all
     }
@@ -86,7 +86,7 @@ impl Collector for Age {
         }
 
         let seconds = ConstGauge::new(self.clock.now().since(noted).as_secs_f64());
-        let help = "Seconds since the last acknowledged keepalive of the election's lease was sent";
+        let help = "Age of the election's last acknowledged keepalive";
         seconds.encode(encoder.encode_descriptor(
             "leasehold_keepalive_age_seconds",
             help,

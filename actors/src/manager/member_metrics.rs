@@ -15,10 +15,10 @@ pub(super) struct MemberMetrics {
 impl MemberMetrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register("leasehold_gateways", "Gateways that are members", metrics.gateways.clone());
+        registry.register("leasehold_gateways", "Gateways that take tunnels", metrics.gateways.clone());
         registry.register(
             "leasehold_present_executors",
-            "Executors whose tunnel a member holds",
+            "Executors whose tunnel a gateway holds",
             metrics.present.clone(),
         );
         registry.register("leasehold_reaped_gateways", "Gateways removed for their silence", metrics.reaped.clone());

@@ -115,29 +115,29 @@ impl ManagerMetrics {
         registry.register("leasehold_executors", "Registered executors", m.executors);
         registry.register("leasehold_unfit_executors", "Executors that say they can serve nothing", m.unfit);
         registry.register("leasehold_executors_unreachable", "Executors that a gateway cannot reach", m.unreachable);
-        registry.register("leasehold_refused_shards", "Shards that all who could take them have refused", m.refused);
+        registry.register("leasehold_refused_shards", "Shards that every executor refuses", m.refused);
         registry.register("leasehold_shards_parked", "Shards that nobody may load until they are unparked", m.parked);
         registry.register("leasehold_shards_bad", "Shards refused by executors that load other shards", m.bad);
         registry.register("leasehold_loading_shards", "Shards that have an owner and are not served yet", m.loading);
         registry.register("leasehold_preparing_shards", "Shards that their next owner prepares", m.preparing);
         registry.register("leasehold_failed_moves", "Shards that a target failed to load or prepare", m.failed_moves);
-        registry.register("leasehold_shards", "Shards by state", m.shards);
+        registry.register("leasehold_shards", "Shards by state: owned, releasing, unassigned", m.shards);
         registry.register("leasehold_renewals", "Renewals by outcome", m.renewals);
         registry.register("leasehold_registrations", "Registrations by outcome", m.registrations);
         registry.register("leasehold_claim_mismatches", "Claims that had to be corrected", m.mismatches);
         registry.register("leasehold_reaped_leases", "Executors removed because their lease ended", m.reaped);
         let stood_still = "Times this manager did nothing for more than half a lease";
         registry.register("leasehold_standstills", stood_still, m.standstills);
-        registry.register("leasehold_moves", "Steps of ownership by cause", m.moves);
+        registry.register("leasehold_moves", "Moves by cause: assign, rebalance, released, deregistered, reaped, replaced, epoch_floor", m.moves);
         let not_served = "Time in which shards were not served, by the executor that lost them";
         registry.register_with_unit("leasehold_not_served", not_served, Unit::Seconds, m.not_served.seconds);
-        registry.register("leasehold_pushes", "Pushes by outcome", m.pushes);
+        registry.register("leasehold_pushes", "Pushed assignments by outcome", m.pushes);
         registry.register("leasehold_push_repairs", "Pushes that had to be repeated", m.repairs);
-        registry.register("leasehold_commits", "Writes to the store by outcome", m.commits);
-        registry.register("leasehold_commit_commands", "Commands grouped into one write", m.commit_commands);
-        registry.register_with_unit("leasehold_commit", "Time of one write", Unit::Seconds, m.commit_seconds);
+        registry.register("leasehold_commits", "Writes to the store by outcome: applied, failed", m.commits);
+        registry.register("leasehold_commit_commands", "Commands in one write to the store", m.commit_commands);
+        registry.register_with_unit("leasehold_commit", "Time of one write to the store", Unit::Seconds, m.commit_seconds);
         registry.register("leasehold_leadership_confirmations", "Checks that this process leads", m.confirmations);
-        registry.register("leasehold_passes", "Passes by outcome", m.passes);
+        registry.register("leasehold_passes", "Planning passes that wrote, by outcome", m.passes);
         m.restarts.register(registry, &[Kind::Leader, Kind::Persistence, Kind::ExecutorSession]);
 
         Self(Arc::new(metrics))

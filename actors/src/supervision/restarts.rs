@@ -66,7 +66,7 @@ impl RestartCounter {
         for kind in kinds {
             self.of(*kind).inc_by(0);
         }
-        registry.register("leasehold_actor_restarts", "Actors that failed and were replaced", self.0.clone());
+        registry.register("leasehold_actor_restarts", "Restarts after a panic, by actor", self.0.clone());
     }
 
     /// The counter of one kind.

@@ -55,10 +55,10 @@ impl RouterMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let router = registry.sub_registry_with_prefix("router");
         router.register("attempts", "Calls sent to an executor, repeats included", self.attempts.clone());
-        router.register("retries", "Attempts that ended without an answer and were repeated", self.retries.clone());
-        router.register("calls", "Calls by how they ended for the caller", self.calls.clone());
+        router.register("retries", "Repeated attempts, by reason", self.retries.clone());
+        router.register("calls", "Calls by outcome: answered, replayed, rejected, quota_exhausted, refused, deadline, abandoned", self.calls.clone());
         router.register("call_seconds", "How long callers waited", self.seconds.clone());
-        router.register("refreshes", "Refreshes of the routing table", self.refreshes.clone());
+        router.register("refreshes", "Refreshes of the routing table, by outcome", self.refreshes.clone());
         router.register("watches", "Watches of the routing table: begun, failed to begin, ended", self.watches.clone());
         router.register("table_revision", "Revision of the routing table in use", self.revision.clone());
     }

@@ -25,8 +25,8 @@ impl Metrics {
         let own = all.sub_registry_with_prefix("tunnels");
         own.register("member", "1 while the manager answers this gateway's heartbeats", self.member.clone());
         own.register("reaped", "Times that this gateway found itself reaped", self.reaped.clone());
-        own.register("requests", "Requests to open a tunnel", self.requests.clone());
-        own.register("relayed_calls", "Calls from other routers for a tunnel here", self.relayed.clone());
+        own.register("requests", "Requests to open a tunnel, by outcome", self.requests.clone());
+        own.register("relayed_calls", "Calls from other gateways, by outcome", self.relayed.clone());
         own.register_collector(Box::new(Open(tunnels)));
     }
 
@@ -54,7 +54,7 @@ impl Collector for Open {
         let calls = i64::try_from(self.0.open_calls()).unwrap_or(i64::MAX);
         encoder.encode_descriptor("open", "Tunnels in use", None, MetricType::Gauge)?.encode_gauge(&tunnels)?;
         encoder
-            .encode_descriptor("open_calls", "Calls under way in them", None, MetricType::Gauge)?
+            .encode_descriptor("open_calls", "Calls under way in tunnels", None, MetricType::Gauge)?
             .encode_gauge(&calls)
     }
 }

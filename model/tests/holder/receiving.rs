@@ -456,10 +456,10 @@ fn a_stream_that_ends_during_a_renewal_brings_one_more_renewal_at_once() {
 /// Case 47: an operator finds the word of a metric in the guide.
 #[test]
 fn why_shards_close_and_pushes_are_ignored_is_said_in_the_words_of_the_metrics_page() {
-    let guide = include_str!("../../../docs/reference/metrics.md");
+    let guide = include_str!("../../../docs/reference/metrics.md").replace("\n  ", " ");
     let row = |metric: &str| {
-        let row = guide.lines().find(|line| line.starts_with(&format!("| `{metric}`"))).unwrap();
-        let words = row.rsplit_once(": ").unwrap().1.trim_end_matches(" |").replace("applied, or ", "");
+        let row = guide.lines().find(|line| line.starts_with(&format!("- `{metric}`"))).unwrap();
+        let words = row.rsplit_once(": ").unwrap().1.trim_end_matches('.').replace("applied, or ", "");
         words.split(", ").map(str::to_owned).collect::<Vec<_>>()
     };
     let losses = [Loss::Narrowed, Loss::EpochChanged, Loss::Lapsed, Loss::Unregistered, Loss::Leaving, Loss::Refused];

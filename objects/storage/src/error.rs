@@ -112,11 +112,11 @@ pub enum Error {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CursorLoss {
-    /// The object was deleted.
+    /// The followed object was deleted, even if a new one has its key.
     ObjectDeleted,
-    /// Entries that it has not seen were removed.
+    /// Entries that the follower has not seen were removed.
     LogTrimmed,
-    /// The database has gone back, and lost entries that it has seen.
+    /// The database has gone back, and lost entries that the follower has seen.
     LogRewound,
 }
 
@@ -149,7 +149,7 @@ impl Error {
         }
     }
 
-    /// The machine-readable reason, as listed in `docs/objects/methods.md`.
+    /// The machine-readable reason, as listed in `docs/reference/errors.md`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         self.code_and_status().0

@@ -38,7 +38,7 @@ impl StorageMetrics {
         };
 
         registry.register("leasehold_objects_loads", "Objects that were loaded", metrics.loads.clone());
-        registry.register("leasehold_objects_commits", "Commits by outcome", metrics.commits.clone());
+        registry.register("leasehold_objects_commits", "Commits by outcome: applied, refused, unknown", metrics.commits.clone());
         registry.register("leasehold_objects_alarm_failures", "Alarms that failed", metrics.alarm_failures.clone());
         registry.register("leasehold_objects_restores", "How often the database went back", metrics.restores.clone());
         let help = "How long commits took";
@@ -63,7 +63,7 @@ impl StorageMetrics {
         registry.register("leasehold_objects_keys_held", help, metrics.keys_held.clone());
         registry.register(
             "leasehold_objects_alarms_slow",
-            "Slow callbacks that still run",
+            "Slow calls of on_alarm that still run",
             metrics.alarms_slow.clone(),
         );
         metrics

@@ -231,9 +231,9 @@ fn sections() -> Vec<(String, String)> {
     let mut lines = doc.lines();
     let mut sections = Vec::new();
     while let Some(line) = lines.next() {
-        if let Some(reason) = line.strip_prefix("## `").and_then(|rest| rest.strip_suffix('`')) {
+        if let Some(reason) = line.strip_prefix("### `").and_then(|rest| rest.strip_suffix('`')) {
             let facts = lines.by_ref().find(|line| !line.is_empty()).unwrap_or_default();
-            if !facts.starts_with("HTTP ") {
+            if facts.starts_with("gRPC ") {
                 sections.push((reason.to_owned(), facts.to_owned()));
             }
         }

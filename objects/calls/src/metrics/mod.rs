@@ -110,13 +110,13 @@ impl Metrics {
     }
 
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("leasehold_objects_calls", "Calls that this process made, by outcome", self.calls.clone());
-        let help = "How long those calls took";
+        registry.register("leasehold_objects_calls", "Calls that this process made, by outcome: answered, not_run, unknown", self.calls.clone());
+        let help = "How long this process's calls took";
         registry.register_with_unit("leasehold_objects_call", help, Unit::Seconds, self.call_time.clone());
 
-        let help = "Deliveries of this process's messages and timers, by outcome";
+        let help = "Deliveries of messages and timers, by outcome: delivered, failed, postponed";
         registry.register("leasehold_objects_messages", help, self.messages.clone());
-        let help = "How long after their time they took effect";
+        let help = "How late messages and timers took effect";
         registry.register_with_unit(
             "leasehold_objects_message_late",
             help,
@@ -129,25 +129,25 @@ impl Metrics {
         let help = "Followers and watchers, one for each process, that wait for a commit here";
         registry.register("leasehold_objects_long_polls", help, self.long_polls.clone());
 
-        let help = "Attempts of tasks that have ended in this process, by outcome";
+        let help = "Ended attempts of all tasks together, by outcome";
         registry.register("leasehold_objects_task_attempts", help, self.task_attempts.clone());
         let help = "Attempts of tasks that run in this process";
         registry.register("leasehold_objects_tasks_running", help, self.tasks_running.clone());
 
         let ByName { runs, durations, waits, .. } = &self.methods.0;
-        registry.register("leasehold_objects_method_runs", "Runs of methods, by name and outcome", runs.clone());
+        registry.register("leasehold_objects_method_runs", "Runs for calls, messages and timers, by outcome", runs.clone());
         let help = "How long methods took, with their commits";
         registry.register_with_unit("leasehold_objects_method_run", help, Unit::Seconds, durations.clone());
         let help = "How long methods waited at their owner";
         registry.register_with_unit("leasehold_objects_method_wait", help, Unit::Seconds, waits.clone());
 
         let ByName { runs, durations, waits, .. } = &*self.tasks;
-        registry.register("leasehold_objects_task_runs", "Attempts of tasks, by name and outcome", runs.clone());
+        registry.register("leasehold_objects_task_runs", "Attempts by outcome: succeeded, failed, replaced, given_back, crashed", runs.clone());
         let help = "How long attempts took";
         registry.register_with_unit("leasehold_objects_task_run", help, Unit::Seconds, durations.clone());
         let help = "How long after their time attempts began";
         registry.register_with_unit("leasehold_objects_task_wait", help, Unit::Seconds, waits.clone());
-        let help = "Tasks that have ended for good, by name and outcome";
+        let help = "Tasks that have ended for good, by outcome: succeeded, rejected, failed";
         registry.register("leasehold_objects_task_ends", help, self.task_ends.clone());
     }
 }
