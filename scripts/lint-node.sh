@@ -7,4 +7,5 @@ cd -P "$(dirname "$0")/.."
 package=clients/typescript
 exec scripts/node-env.sh $package/node_modules/.bin/biome check --error-on-warnings --config-path=$package/lint.json "$@" \
   clients tests/system/apps tests/system/clients tests/system/objects tests/system/up tests/chaos tests/bench \
-  tests/system/frameworks tests/testbed/workloads/editors.mjs examples/applications scripts/api scripts/site
+  tests/system/frameworks tests/testbed/workloads/editors.mjs examples/applications examples/frameworks \
+  scripts/api scripts/site

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs ruff on every Python file that ruff.toml does not exempt, and mypy on those of them that are not tests, and on tests/drift.
 # examples/applications needs other packages, so `make trial NAME=apps` checks its types: `lint-python.sh ENVIRONMENT FILE…`.
+# examples/frameworks needs Django, so only ruff reads it. `make trial NAME=frameworks` runs it.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 
@@ -31,7 +32,8 @@ while read -r file; do
   file=${file#"$PWD"/}
   [[ $file == *.py || $file == *.pyi ]] || continue
   files+=("$file")
-  [[ /$file == */tests/* && $file != tests/drift/* || $file == examples/applications/* ]] || sources+=("$file")
+  [[ $file != examples/applications/* && $file != examples/frameworks/* ]] || continue
+  [[ /$file == */tests/* && $file != tests/drift/* ]] || sources+=("$file")
 done <<<"$found"
 
 ((${#files[@]} == 0)) || "$tools/bin/ruff" check "${files[@]}"

@@ -9,6 +9,11 @@ fn the_quickstart_has_the_readmes_program_and_commands() {
     let first_block = |fence| readme.split_once(fence).unwrap().1.split("```").next().unwrap();
     let program = first_block("```python\n");
     assert!(quickstart.contains(&format!("```python\n{program}```")), "the programs differ");
+
+    let tables = first_block("```sql\n");
+    assert!(quickstart.contains(&format!("```sql\n{tables}```")), "the tables differ");
+    assert_eq!(tables, read("deploy/up/tables.sql"));
+
     for command in first_block("```sh\n").lines().map(|line| line.split('#').next().unwrap().trim()) {
         assert!(quickstart.contains(command), "the quickstart lacks: {command}");
     }
@@ -16,12 +21,11 @@ fn the_quickstart_has_the_readmes_program_and_commands() {
 
 /// `make trial NAME=image`, `make trial NAME=kubernetes` and `make trial NAME=manual` run these files.
 #[test]
-fn the_deployment_guide_shows_the_files_of_deploy_up() {
+fn the_deployment_guide_links_the_files_of_deploy_up() {
     let page = read("docs/deploy/units.md");
-    let samples = |language| page.split(language).skip(1).map(|rest| rest.split("```").next().unwrap());
-    let shown: Vec<_> = ["```dockerfile\n", "```yaml\n", "```ini\n"].into_iter().flat_map(samples).collect();
-    let names = ["Dockerfile", "compose.yaml", "deployment.yaml", "visits.service"];
-    assert_eq!(shown, names.map(|name| read(&format!("deploy/up/{name}"))));
+    for name in ["compose.yaml", "deployment.yaml", "statefulset.yaml", "tables.sql", "visits.service"] {
+        assert!(page.contains(&format!("(../../deploy/up/{name})")), "no link to {name}");
+    }
 }
 
 /// Checks that `file`, which the build compiles, has each Rust sample of `page`.
@@ -40,15 +44,11 @@ fn assert_compiled(page: &str, file: &str) {
 
 /// `tests/system/objects/test_manual.py` runs the samples in the other languages.
 #[test]
-fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
-    let pages = ["calls", "entries", "messages", "tasks", "outputs", "alarms"]
-        .map(|page| read(&format!("docs/build/{page}.md")));
-    let testing = read("docs/objects/testing.md");
-    let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
-    let rust = read("docs/languages/rust.md");
-    for page in pages.iter().map(String::as_str).chain([testing, &rust]) {
-        assert_compiled(page, "tests/system/objects/manual.rs");
-    }
+fn the_rust_samples_of_objects_are_compiled() {
+    let mut pages = files(&[".md"]);
+    pages.retain(|page| page.starts_with("docs/objects/"));
+    let text: String = pages.iter().map(|page| read(page)).collect();
+    assert_compiled(&text, "tests/system/objects/manual.rs");
 }
 
 /// `tests/system/objects/test_manual_live.py` runs the samples in the other languages.
@@ -61,12 +61,6 @@ fn the_rust_samples_of_live_objects_are_compiled() {
 #[test]
 fn the_rust_samples_of_documents_are_compiled() {
     assert_compiled(&read("docs/live/documents.md"), "tests/system/objects/manual_documents.rs");
-}
-
-/// `tests/system/objects/test_manual_tables.py` runs the samples in the other languages.
-#[test]
-fn the_rust_samples_of_tables_are_compiled() {
-    assert_compiled(&read("docs/objects/tables.md"), "tests/system/objects/manual_tables.rs");
 }
 
 #[test]
@@ -84,15 +78,17 @@ fn every_example_of_our_style_is_in_the_code() {
 }
 
 #[test]
-fn the_readmes_rust_is_a_part_of_the_first_service() {
-    assert_compiled(&read("README.md"), "examples/first-service.rs");
-}
-
-#[test]
 fn the_first_service_in_rust_is_the_example() {
     let page = read("docs/languages/rust.md");
     let sample = page.split("```rust\n").nth(1).unwrap().split("```").next().unwrap();
     assert!(read("examples/first-service.rs").ends_with(sample));
+}
+
+#[test]
+fn the_rust_samples_after_the_first_service_are_compiled() {
+    let page = read("docs/languages/rust.md");
+    let (_, after_first_sample) = page.split_once("```rust\n").unwrap();
+    assert_compiled(after_first_sample, "tests/system/objects/manual.rs");
 }
 
 /// `tests/system/nginx/test_event_streams.py` runs the examples, and one sample, behind nginx.
@@ -162,7 +158,7 @@ fn every_rule_that_a_comment_cites_is_defined() {
 }
 
 #[test]
-fn every_message_in_the_tables_of_troubleshooting_is_in_the_source() {
+fn every_message_in_the_tables_of_the_runbook_is_in_the_source() {
     let sources = files(&[".rs", ".py", ".ts"]);
     let source: String = sources.iter().filter(|file| !file.contains("tests")).map(|file| read(file)).collect();
     let page = read("docs/operate/runbook.md");

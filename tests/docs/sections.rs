@@ -1,30 +1,18 @@
-//! The manual has six sections, and its index lists each page in the right one.
+//! The manual has ten sections. Its index lists each page in the right one, and the pages keep to their budgets.
 
-use crate::{files, read, root};
+use crate::{files, read};
 
 const INDEX: &str = "docs/README.md";
-const SECTIONS: [&str; 6] = ["start", "build", "run", "agents", "reference", "internals"];
+const SECTIONS: [&str; 10] =
+    ["start", "languages", "objects", "live", "ownership", "deploy", "operate", "agents", "reference", "internals"];
 /// Has an index of its own, which the manual's index lists.
 const DECISIONS: &str = "internals/decisions/";
-/// The pages directly in `docs/`, each with a shipped file that names it. Released messages, deployment files and
-/// packages lead to these paths, so the pages never move.
-const FIXED: [(&str, &str); 15] = [
-    ("bridge.md", "config/samples/shard-executor.toml"),
-    ("configuration.md", "deploy/systemd/manager.toml"),
-    ("errors.md", "rpc/src/problem.rs"),
-    ("installation.md", "deploy/compose/compose.yaml"),
-    ("kubernetes.md", "deploy/helm/templates/NOTES.txt"),
-    ("library.md", "src/cli/dev.rs"),
-    ("monitoring.md", "deploy/monitoring/alerts.yaml"),
-    ("operations.md", "deploy/systemd/leasehold-manager.service"),
-    ("outages.md", "deploy/helm/values.yaml"),
-    ("python.md", "clients/python/pyproject.toml"),
-    ("quotas.md", "config/samples/shard-manager.toml"),
-    ("security.md", "deploy/systemd/manager.toml"),
-    ("stores.md", "config/samples/shard-manager.toml"),
-    ("tunnels.md", "deploy/helm/values.yaml"),
-    ("typescript.md", "src/cli/dev.rs"),
-];
+/// The pages for contributors. All others, and the index, are for users.
+const INTERNALS: &str = "docs/internals/";
+
+const MAX_PAGES_FOR_USERS: usize = 45;
+const MAX_WORDS_FOR_USERS: usize = 70_000;
+const MAX_WORDS_OF_INTERNALS: usize = 22_000;
 
 /// The pages, relative to `docs/`.
 fn pages() -> Vec<String> {
@@ -32,19 +20,19 @@ fn pages() -> Vec<String> {
     pages.filter_map(|page| Some(page.strip_prefix("docs/")?.to_owned())).collect()
 }
 
-/// The index's rows as (section, page). The site's navigation is made from the same rows.
+/// The index's list items as (section, page). The site's navigation is made from the same items.
 fn listed() -> Vec<(String, String)> {
     let mut listed = Vec::new();
     for part in read(INDEX).split("\n## ").skip(1) {
         let section = part.lines().next().unwrap().to_lowercase();
-        let links = part.lines().filter_map(|line| line.strip_prefix("| [")?.split_once("](")?.1.split_once(") | "));
-        listed.extend(links.map(|(page, _)| (section.clone(), page.to_owned())));
+        let links = part.lines().filter_map(|line| line.strip_prefix("- [")?.split_once("](")?.1.strip_suffix(')'));
+        listed.extend(links.map(|page| (section.clone(), page.to_owned())));
     }
     listed
 }
 
 #[test]
-fn the_index_and_the_readme_have_the_six_sections() {
+fn the_index_and_the_readme_have_the_ten_sections() {
     let mut sections: Vec<_> = listed().into_iter().map(|(section, _)| section).collect();
     sections.dedup();
     assert_eq!(sections, SECTIONS);
@@ -65,25 +53,34 @@ fn every_page_is_in_the_index_once() {
     assert!(wrong.is_empty(), "not listed exactly once: {wrong:?}");
 }
 
+/// Each page is listed, so this also keeps pages from lying loose in `docs/`.
 #[test]
-fn every_page_in_a_folder_is_listed_in_that_section() {
+fn every_page_is_in_the_folder_of_the_section_that_lists_it() {
     let mut wrong = listed();
-    wrong.retain(|(section, page)| page.split_once('/').is_some_and(|(folder, _)| folder != section));
+    wrong.retain(|(section, page)| !page.starts_with(&format!("{section}/")));
     assert!(wrong.is_empty(), "{wrong:?}");
 }
 
-#[test]
-fn every_page_that_a_shipped_file_names_keeps_its_path() {
-    for (page, file) in FIXED {
-        assert!(root().join("docs").join(page).is_file(), "docs/{page} must stay, because {file} names it");
-        assert!(read(file).contains(page), "{file} does not name {page}");
-    }
+/// Counts as `wc -w` does, code included.
+fn words_in(pages: &[String]) -> usize {
+    pages.iter().map(|page| read(page).split_whitespace().count()).sum()
 }
 
 #[test]
-fn every_other_page_is_in_the_folder_of_a_section() {
-    let in_section = |page: &str| page.split_once('/').is_some_and(|(folder, _)| SECTIONS.contains(&folder));
-    let mut stray = pages();
-    stray.retain(|page| !in_section(page) && FIXED.iter().all(|(fixed, _)| fixed != page));
-    assert!(stray.is_empty(), "{stray:?}");
+fn the_pages_for_users_keep_to_their_budget() {
+    let mut pages = files(&[".md"]);
+    pages.retain(|page| page.starts_with("docs/") && !page.starts_with(INTERNALS));
+    assert!(pages.len() <= MAX_PAGES_FOR_USERS, "{} pages, of at most {MAX_PAGES_FOR_USERS}", pages.len());
+
+    let words = words_in(&pages);
+    assert!(words <= MAX_WORDS_FOR_USERS, "{words} words, of at most {MAX_WORDS_FOR_USERS}");
+}
+
+#[test]
+fn the_pages_for_contributors_keep_to_their_budget() {
+    let mut pages = files(&[".md"]);
+    pages.retain(|page| page.starts_with(INTERNALS));
+
+    let words = words_in(&pages);
+    assert!(words <= MAX_WORDS_OF_INTERNALS, "{words} words, of at most {MAX_WORDS_OF_INTERNALS}");
 }

@@ -16,17 +16,48 @@ from testbed.paths import ROOT
 from testbed.waiting import eventually
 
 SERVERS = ("shard-manager dev\n", "python3 examples/bridge/")
-SEPARATE, BACKUP, AGENTS = "run/separate-processes.md", "run/backup.md", "agents/deployment.md"
-DEPLOYMENT, OPERATIONS, SECURITY = "run/deployment.md", "operations.md", "security.md"
+QUICKSTART = "start/quickstart.md"
+DEPLOYMENT, SEPARATE, SECURITY = "deploy/units.md", "deploy/separate-processes.md", "deploy/security.md"
+OPERATIONS, BACKUP = "operate/operations.md", "operate/backup.md"
+AGENTS, AGENTS_REFERENCE = "agents/guide.md", "agents/reference.md"
+ROUTING, CONFIGURATION = "ownership/routing.md", "reference/configuration.md"
+# The check fails if it skips a block of these pages, unless the block is only shown or is listed below.
+WHOLE_PAGES = (QUICKSTART, SEPARATE, SECURITY, OPERATIONS, BACKUP, AGENTS, AGENTS_REFERENCE, ROUTING, CONFIGURATION)
+# Output, data and source code that this check has no use for.
+ONLY_SHOWN = ("text", "json", "toml", "rust")
+# Each entry is a page, and words that exactly one of its blocks has.
+NOT_RUN_HERE = (
+    # tests/release/artefacts
+    (QUICKSTART, "sha256sum --check"),
+    (QUICKSTART, "pip install RELEASE"),
+    (QUICKSTART, "npm install RELEASE"),
+    # tests/release/package.py
+    (QUICKSTART, "systemctl enable"),
+    # tests/release/alerts.py
+    (OPERATIONS, "scrape_configs:"),
+    # tests/system/up/test_restore_objects.py
+    (BACKUP, "objects restore --from"),
+    (BACKUP, "objects import accounts.jsonl"),
+    (BACKUP, "objects import sample.jsonl"),
+    # No test runs these two. They need a Rust toolchain, which the machines lack.
+    (AGENTS, "cargo new doors"),
+    (AGENTS, "cargo run --"),
+)
 # The time within which the manual says that each owner has dropped its cache.
 NOTICE_RESTORE = "sleep 10"
 
 
-def one_machine(machine, pages):
-    """Runs the pages in order. Commands that need their own terminal run in the background until the end."""
-    for page in pages:
-        say(page)
-        for language, text in blocks(f"docs/{page}"):
+def one_machine(machines, *parts):
+    """Runs each (page, heading) in order, on the first machine.
+
+    Commands that need their own terminal run in the background until the end.
+    """
+    machine = machines.first
+    for page, heading in parts:
+        say(f"{page}: {heading}")
+        chosen = sections(page).get(heading)
+        expect(chosen, f"{page} has no blocks under {heading!r}")
+        for language, text in chosen:
             if text.startswith(SERVERS):
                 for line in text.splitlines():
                     machine.shell(f"systemd-run --same-dir --slice=manual {line}")
@@ -35,11 +66,14 @@ def one_machine(machine, pages):
                 machine.shell(f"python3 -c {shlex.quote(text)}")
             elif language in ("sh", "console"):
                 run_block(machine.shell, language, text)
+            else:
+                continue
+            machines.ran.add((page, text))
     machine.shell("systemctl stop manual.slice")
 
 
 def sections(page):
-    """The code blocks of a page, by the heading above them."""
+    """The code blocks of a page, by the heading above them. Those below the title have the heading ""."""
     parts = re.split(r"^##+ (.*)\n", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE)
     return {heading: blocks_in(text) for heading, text in zip(["", *parts[1::2]], parts[::2], strict=True)}
 
@@ -85,14 +119,21 @@ class Machines:
         expect("earlier" in listed and "later" not in listed, f"the managers' store was not restored:\n{listed}")
 
 
-def agents_on_one_machine(machine):
+def agents_on_one_machine(machines):
+    machine = machines.first
     for folder in ("rpc/proto", "examples/bridge"):
         shutil.copytree(ROOT / folder, machine.shared / folder)
     shutil.copy(shutil.which("grpcurl"), machine.shared)
     machine.shell("mv grpcurl /usr/local/bin/")
-    agents = ["agents/quickstart.md", "agents/overview.md", "agents/clients.md"]
-    one_machine(machine, [*agents, "reference/routing.md", "configuration.md"])
-    one_machine(machine, ["bridge.md"])
+    one_machine(
+        machines,
+        (AGENTS, "Try them"),
+        (AGENTS_REFERENCE, "HTTP"),
+        (AGENTS_REFERENCE, "gRPC"),
+        (ROUTING, "Finding the owner"),
+        (CONFIGURATION, ""),
+    )
+    one_machine(machines, (AGENTS, "Write one in any language"))
 
 
 def offer_wheels(machines):
@@ -105,20 +146,24 @@ def offer_wheels(machines):
         machine.variables += "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/shared/wheels\n"
 
 
-def quickstart(machine):
-    say("start/quickstart.md")
-    (_, install), (_, program), (_, server), (_, call), (_, kill) = blocks("docs/start/quickstart.md")
+def quickstart(machines):
+    say(QUICKSTART)
+    machine = machines.all[1]
+    steps = [text for _, text in blocks(f"docs/{QUICKSTART}")[:6]]
+    install, program, tables, server, call, kill = steps
 
     def shell(script):
         return machine.shell(f". venv/bin/activate\n{script}")
 
     machine.shell(install)
     (machine.shared / "visits.py").write_text(program)
+    (machine.shared / "tables.sql").write_text(tables)
     shell(f"systemd-run --same-dir --slice=manual --setenv=PATH {server}")
     run_sample(shell, "console", call)
     [owner] = re.findall(r"owned by (\S+)", shell("shard-manager explain alice"))
     run_sample(shell, "console", kill.replace("executor-1", owner))
     machine.shell("systemctl stop manual.slice")
+    machines.ran.update((QUICKSTART, text) for text in steps)
 
 
 def units_under_systemd(machines):
@@ -136,10 +181,12 @@ def units_under_systemd(machines):
     first.shell("systemctl start postgresql")
     machines.follow(SEPARATE, "1. PostgreSQL")
     (first.shared / "visits.py").write_text(block("README.md", "leasehold.join("))
-    shutil.copy(ROOT / "deploy/up/visits.service", first.shared)
+    for name in ("tables.sql", "visits.service"):
+        shutil.copy(ROOT / "deploy/up" / name, first.shared)
     for machine in machines.all:
         machine.variables += "DATABASE_URL=postgres://leasehold:change-me@10.0.0.1/leasehold\n"
-    machines.follow(DEPLOYMENT, "systemd", part=slice(1, None))
+    first.shell('psql "$DATABASE_URL" -f tables.sql')
+    machines.follow(DEPLOYMENT, "systemd")
     for number in (1, 2, 3):
         expect_visit(number, number)
     eventually(lambda: manager("status"))
@@ -259,26 +306,29 @@ def agents_on_etcd(machines):
     machines.follow(AGENTS, "TLS and tokens")
 
 
+def expect_no_block_skipped(ran):
+    excused = {(page, block(f"docs/{page}", words)) for page, words in NOT_RUN_HERE}
+    for page in WHOLE_PAGES:
+        for language, text in blocks(f"docs/{page}"):
+            is_covered = language in ONLY_SHOWN or (page, text) in ran | excused
+            expect(is_covered, f"{page}: this check does not run the block\n{text}")
+
+
 def check_manual(check):
     start_podman(check)
     ran = set()
     machines = Machines(check, ran)
     offer_wheels(machines)
-    quickstart(machines.all[1])
+    quickstart(machines)
     units_under_systemd(machines)
     if sys.argv[1:] == ["units"]:
         return
     machines = Machines(check, ran)
     offer_wheels(machines)
-    agents_on_one_machine(machines.first)
+    agents_on_one_machine(machines)
     objects_on_postgres(machines)
     agents_on_etcd(Machines(check, ran))
-    # These need an alarm or a message that fails. `make trial NAME=objects` runs such commands.
-    ran.update((OPERATIONS, text) for _, text in blocks(f"docs/{OPERATIONS}") if "objects drop" in text)
-    for page in (SEPARATE, OPERATIONS, BACKUP, SECURITY, AGENTS):
-        for language, text in blocks(f"docs/{page}"):
-            is_output = language == "text"
-            expect(is_output or (page, text) in ran, f"{page}: this check does not run the block\n{text}")
+    expect_no_block_skipped(ran)
 
 
 main(check_manual)

@@ -50,14 +50,14 @@ async function answering(t: TestContext, count: number) {
   });
   const { shards } = await running([chats]);
   const id = await chats.open("ann", (turn) => think.start(turn));
-  const answer = sample("build/outputs", "async function answer", { think, NotRun, CursorLost }, "answer");
+  const answer = sample("objects/tasks", "async function answer", { think, NotRun, CursorLost }, "answer");
   const { server, sockets, begin } = await listening(t);
   server.on("request", (request, response) => answer("ann", id, request, response));
   return { shards, sockets, head: begin("/").head };
 }
 
 test("the manual's WebSocket of a log waits for a slow browser", async (t) => {
-  const stream = sample("build/entries", "async function stream", { rooms: await longLog() }, "stream");
+  const stream = sample("objects/entries", "async function stream", { rooms: await longLog() }, "stream");
   const { server, sockets, url } = await listening(t);
   const browser = new WebSocket(url);
   const [[socket]] = await Promise.all([once(new WebSocketServer({ server }), "connection"), once(browser, "open")]);
@@ -68,7 +68,7 @@ test("the manual's WebSocket of a log waits for a slow browser", async (t) => {
 
 test("the manual's event stream of a log waits for a slow browser", async (t) => {
   const app = express();
-  sample("typescript", 'app.get("/rooms/:room/events"', { app, rooms: await longLog() });
+  sample("languages/typescript", 'app.get("/rooms/:room/events"', { app, rooms: await longLog() });
   const { server, sockets, begin } = await listening(t);
   server.on("request", app);
   await assertWaitsFor(await begin("/rooms/lobby/events").head, sockets);

@@ -1,4 +1,5 @@
-//! The Rust samples of the manual's pages on objects. `tests/docs` compares them with this.
+//! The samples of the manual's pages on objects, in Rust. The pages link this file, and print a few of them.
+//! `tests/docs` compares those with this.
 
 #![allow(dead_code, unused_variables, clippy::let_unit_value, reason = "samples are compiled, and not all are run")]
 

@@ -1,4 +1,4 @@
-//! The Rust samples of the manual's page on tables. `tests/docs` compares them with this.
+//! The samples of docs/objects/tables.md, in Rust. That page links this file.
 
 use leasehold_objects::{Client, Effects, Error, MethodResult, Service, Table, object};
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,8 @@ the state again would lose them. To carry them over, each record (a dataclass, a
 is paired with the record that it has become. The first choice is the same Python object. The second is the value at the
 same key, or in a list, the item with the same `id` or the same content.
 
-A record without a partner was either removed or replaced. Only the fields of a replaced record count as lost. "Keeping
-unknown fields" in docs/internals/objects.md has the rules.
+A record without a partner was either removed or replaced. Only the fields of a replaced record count as lost.
+"Keeping unknown fields" in docs/internals/objects.md has the rules.
 """
 
 from __future__ import annotations
