@@ -116,7 +116,7 @@ manifests: ## deploy/kubernetes, from the Helm chart
 	@scripts/conda-tool.sh kubernetes-helm:helm
 	PATH="$(CURDIR)/target/tools/bin:$$PATH" scripts/manifests.sh
 
-screenshots: ## the pictures in docs/images; ONLY="objects good load bad" for some
+screenshots: ## the pictures in docs/images; ONLY=objects or ONLY=good for one
 	$(STEP) screenshots
 
 .PHONY: example dev setup check lint fix test help test-root demo trial test-all test-api check-macos bench replay

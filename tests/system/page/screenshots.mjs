@@ -1,4 +1,4 @@
-// `make screenshots`: pictures of real clusters, for the README and the manual.
+// `make screenshots`: pictures of real clusters, for the manual.
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Cluster, launch, shows } from './harness.mjs';
@@ -13,7 +13,7 @@ async function take(name, colorScheme, stage) {
   try {
     const manager = await cluster.manager('cluster.shard_count=512', 'admin.token_file=admin', 'rebalance.load_warning=1m');
     const page = await cluster.open(manager.url, { colorScheme, viewport: { width: 1280, height: 600 } });
-    await stage(cluster, page, (...words) => cluster.command(...words, '--set=admin.token_file=admin'));
+    await stage(cluster, page);
     await save(page, name);
   } finally {
     await cluster.stop();
@@ -29,32 +29,6 @@ async function goodDay(cluster, page) {
   await shows(page, '#processes', /Yes.*orders-4 zone-a 128/);
   cluster.flag('calls');
   await shows(page, '#processes', /(zone-\w 128 [\d,]+\/s.*){4}/);
-}
-
-async function busyDay(cluster, page, command) {
-  cluster.hosts(...numbered(4));
-  cluster.flag('calls');
-  command('quota', 'set', 'payments', '--rate=600/min');
-  command('quota', 'set', 'exports', '--concurrency=16');
-  await shows(page, '#processes', /(zone-\w 128 [\d,]+\/s.*){4}/);
-  await page.selectOption('select', 'load');
-  cluster.flag('orders-2.preparing');
-  cluster.flag('orders-3.loading');
-  const [one, other] = JSON.parse(cluster.command('shards', '--json')).filter((it) => it.owner === 'orders-4' && it.shard % 12 === 5).slice(3);
-  command('pin', String(one.shard), '--to=orders-2', '--for=2h', '--reason=near its data');
-  command('move', String(other.shard), '--to=orders-3');
-  await shows(page, 'main', /loading on \S+ for [1-9]\.\d s.*1 preparing 0 moving 1 loading/);
-}
-
-async function badDay(cluster, page) {
-  const victim = cluster.hosts('orders-37');
-  cluster.hosts(...numbered(50).filter((name) => name !== 'orders-37'));
-  await shows(page, '#processes', /50 executors Restart the next one\? Yes/);
-  const { shard } = JSON.parse(cluster.command('shards', '--json')).findLast((it) => it.owner === 'orders-37');
-  await page.goto(`${page.url()}#shard=${shard}`);
-  await page.reload();
-  victim.kill('SIGKILL');
-  await shows(page, '#sentence', /silent for [5-9]/);
 }
 
 async function objects() {
@@ -81,10 +55,6 @@ async function objects() {
       await Promise.all([...calls, sleep(100)]);
     }
     await save(page, 'objects');
-    await page.getByRole('link', { name: 'room/lobby' }).click();
-    await page.emulateMedia({ colorScheme: 'dark' });
-    await shows(page, 'main', /Owned by.*caused by.*topic.*Friday/);
-    await save(page, 'object');
   } finally {
     for (const end of endings) await end();
   }
@@ -93,8 +63,6 @@ async function objects() {
 const PICTURES = {
   objects,
   good: () => take('good', 'light', goodDay),
-  load: () => take('load', 'light', busyDay),
-  bad: () => take('bad', 'dark', badDay),
 };
 
 try {
