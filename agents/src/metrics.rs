@@ -86,18 +86,10 @@ impl ExecutorMetrics {
             "Agents of gained shards that could not be recovered at once",
             all.recovery_failures.clone(),
         );
-        executor.register(
-            "oplog_failures",
-            "Failed calls of the oplog store, by call",
-            all.oplog_failures.clone(),
-        );
+        executor.register("oplog_failures", "Failed calls of the oplog store, by call", all.oplog_failures.clone());
 
         executor.register("deletions", "Deletions that reached an agent, by outcome", all.deletions.clone());
-        executor.register(
-            "consultations",
-            "Calls to bridged applications, by outcome",
-            all.consultations.clone(),
-        );
+        executor.register("consultations", "Calls to bridged applications, by outcome", all.consultations.clone());
         executor.register(
             "unknown_type_agents",
             "Agents that were skipped because their type is unknown",
@@ -122,21 +114,13 @@ impl ExecutorMetrics {
             "Oplog entries moved to the archive layer",
             self.archived_entries.clone(),
         );
-        executor.register(
-            "archived_bytes",
-            "Compressed size of archived entries",
-            self.archived_bytes.clone(),
-        );
+        executor.register("archived_bytes", "Compressed size of archived entries", self.archived_bytes.clone());
         executor.register(
             "archive_failures",
             "Failures of the archive, by call: move, sweep",
             self.archive_failures.clone(),
         );
-        executor.register(
-            "archive_swept_objects",
-            "Unreferenced blobs that were deleted",
-            self.swept_objects.clone(),
-        );
+        executor.register("archive_swept_objects", "Unreferenced blobs that were deleted", self.swept_objects.clone());
     }
 
     /// Counts one move or sweep that failed.

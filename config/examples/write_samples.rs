@@ -1,4 +1,5 @@
-//! Regenerates the sample files and the tables in docs/reference/configuration.md from the list of keys. `make fix` runs it.
+//! Regenerates the sample files and the tables in docs/reference/configuration.md from the list of keys.
+//! `make fix` runs it.
 
 use leasehold_config::{ExecutorConfig, GatewayConfig, ManagerConfig, render_default, render_reference};
 use std::fs;
@@ -15,6 +16,7 @@ fn main() -> io::Result<()> {
     fs::write(here.join("samples/shard-executor-route.toml"), render_default::<GatewayConfig>())?;
     let page = here.join("../docs/reference/configuration.md");
     let text = fs::read_to_string(&page)?;
-    let (head, _) = text.split_once(MARK).ok_or_else(|| io::Error::other("docs/reference/configuration.md lost its mark"))?;
+    let (head, _) =
+        text.split_once(MARK).ok_or_else(|| io::Error::other("docs/reference/configuration.md lost its mark"))?;
     fs::write(page, format!("{head}{MARK}\n{}", render_reference()))
 }

@@ -6,7 +6,8 @@
 //! Unknown keys, values out of range and values that contradict each other are refused. All such problems are reported
 //! together, each with what would be accepted.
 //!
-//! One list of keys drives the loading, the sample files in `config/samples` and the tables in `docs/reference/configuration.md`.
+//! One list of keys drives the loading, the sample files in `config/samples` and the tables in
+//! `docs/reference/configuration.md`.
 //!
 //! ```
 //! use leasehold_config::{ManagerConfig, Sources, load};

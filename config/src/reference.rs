@@ -15,8 +15,8 @@ static PROCESSES: [(&str, &[&Key]); 3] = [("manager", MANAGER), ("executor", EXE
 /// processes.
 type Variants = Vec<(&'static str, &'static Key)>;
 
-/// Renders the tables of docs/reference/configuration.md. Each key appears once, grouped by the processes that have it. The last
-/// table has the times that are derived from each lease profile.
+/// Renders the tables of docs/reference/configuration.md. Each key appears once, grouped by the processes that have it.
+/// The last table has the times that are derived from each lease profile.
 #[must_use]
 pub fn render_reference() -> String {
     let mut tables: Vec<(Vec<&str>, Vec<String>)> = Vec::new();

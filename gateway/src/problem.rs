@@ -1,7 +1,7 @@
 //! Turns the gateway's errors into HTTP responses.
 //!
-//! A *problem* is an `application/problem+json` body (RFC 9457) with its status and headers. docs/reference/errors.md is the
-//! contract for its fields.
+//! A *problem* is an `application/problem+json` body (RFC 9457) with its status and headers. docs/reference/errors.md
+//! is the contract for its fields.
 
 pub(super) use crate::direct::hop::EXECUTOR;
 use crate::router::{Attempts, RouterError, gateway_refused};

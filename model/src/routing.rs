@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn keys_map_to_the_shards_in_the_file_of_test_vectors() {
-        let file: serde_json::Value = serde_json::from_str(include_str!("../../docs/ownership/hash-vectors.json")).unwrap();
+        let file: serde_json::Value =
+            serde_json::from_str(include_str!("../../docs/ownership/hash-vectors.json")).unwrap();
         let vectors = file["vectors"].as_array().unwrap();
         assert!(file["scheme"] == HASH_SCHEME && !vectors.is_empty());
         for vector in vectors {

@@ -22,10 +22,18 @@ pub(crate) struct CacheMetrics {
 impl CacheMetrics {
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register("leasehold_objects_turns", "Turns by kind and outcome: committed, unchanged, repeated, failed, refused", metrics.turns.clone());
+        registry.register(
+            "leasehold_objects_turns",
+            "Turns by kind and outcome: committed, unchanged, repeated, failed, refused",
+            metrics.turns.clone(),
+        );
         registry.register("leasehold_objects_waiting_turns", "Turns that wait for their key", metrics.waiting.clone());
         registry.register("leasehold_objects_cached", "Objects in memory", metrics.objects.clone());
-        registry.register("leasehold_objects_cached_bytes", "Encoded size of the objects in memory", metrics.bytes.clone());
+        registry.register(
+            "leasehold_objects_cached_bytes",
+            "Encoded size of the objects in memory",
+            metrics.bytes.clone(),
+        );
         registry.register("leasehold_objects_evictions", "Objects that left the cache", metrics.evictions.clone());
 
         let instances = metrics.live_instances.clone();

@@ -1,4 +1,5 @@
-//! Converts refusals to gRPC and HTTP statuses, and gRPC statuses back. `docs/reference/errors.md` has a section per reason.
+//! Converts refusals to gRPC and HTTP statuses, and gRPC statuses back.
+//! `docs/reference/errors.md` has a section per reason.
 //!
 //! A status carries `google.rpc.ErrorInfo` (domain [`DOMAIN`], the reason, every detail as metadata) and, where waiting
 //! helps, `google.rpc.RetryInfo`. A client gets the exact [`Refusal`] back.

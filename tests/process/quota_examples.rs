@@ -1,4 +1,5 @@
-//! The three examples of docs/ownership/quotas.md through a rolling restart of every process. The called server is the judge.
+//! The three examples of docs/ownership/quotas.md through a rolling restart of every process.
+//! The called server is the judge.
 
 use crate::processes::{PATIENCE, Process, free_address, wait_for};
 use crate::quota_kit::{exchange, wait_out_the_months_end};

@@ -48,9 +48,17 @@ impl LeaseMetrics {
         lease.register("renewals", "Attempts to renew, by outcome", all.renewals.clone());
         lease.register("extensions", "Calls to witnesses, by outcome", all.extensions.clone());
         lease.register("deregistrations", "Attempts to deregister, by outcome", all.deregistrations.clone());
-        lease.register("pushes", "Pushes by outcome: applied, or too_early, foreign, stale, leaving, other_life, unproven, shard_count", all.pushes.clone());
+        lease.register(
+            "pushes",
+            "Pushes by outcome: applied, or too_early, foreign, stale, leaving, other_life, unproven, shard_count",
+            all.pushes.clone(),
+        );
         lease.register("shards_gained", "Shards opened", all.shards_gained.clone());
-        lease.register("shards_closed", "Shards closed, by reason: narrowed, epoch_changed, lapsed, unregistered, leaving, refused", all.shards_closed.clone());
+        lease.register(
+            "shards_closed",
+            "Shards closed, by reason: narrowed, epoch_changed, lapsed, unregistered, leaving, refused",
+            all.shards_closed.clone(),
+        );
         lease.register("sweeps", "Times that it began to stop lost shards", all.sweeps.clone());
         lease.register("recoveries", "Times that it began to load gained shards", all.recoveries.clone());
         lease.register("lease_lapses", "Leases that ended before they were renewed", all.lapses.clone());

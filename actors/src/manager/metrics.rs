@@ -128,14 +128,23 @@ impl ManagerMetrics {
         registry.register("leasehold_reaped_leases", "Executors removed because their lease ended", m.reaped);
         let stood_still = "Times this manager did nothing for more than half a lease";
         registry.register("leasehold_standstills", stood_still, m.standstills);
-        registry.register("leasehold_moves", "Moves by cause: assign, rebalance, released, deregistered, reaped, replaced, epoch_floor", m.moves);
+        registry.register(
+            "leasehold_moves",
+            "Moves by cause: assign, rebalance, released, deregistered, reaped, replaced, epoch_floor",
+            m.moves,
+        );
         let not_served = "Time in which shards were not served, by the executor that lost them";
         registry.register_with_unit("leasehold_not_served", not_served, Unit::Seconds, m.not_served.seconds);
         registry.register("leasehold_pushes", "Pushed assignments by outcome", m.pushes);
         registry.register("leasehold_push_repairs", "Pushes that had to be repeated", m.repairs);
         registry.register("leasehold_commits", "Writes to the store by outcome: applied, failed", m.commits);
         registry.register("leasehold_commit_commands", "Commands in one write to the store", m.commit_commands);
-        registry.register_with_unit("leasehold_commit", "Time of one write to the store", Unit::Seconds, m.commit_seconds);
+        registry.register_with_unit(
+            "leasehold_commit",
+            "Time of one write to the store",
+            Unit::Seconds,
+            m.commit_seconds,
+        );
         registry.register("leasehold_leadership_confirmations", "Checks that this process leads", m.confirmations);
         registry.register("leasehold_passes", "Planning passes that wrote, by outcome", m.passes);
         m.restarts.register(registry, &[Kind::Leader, Kind::Persistence, Kind::ExecutorSession]);

@@ -25,7 +25,11 @@ pub(super) struct ProblemMetrics {
 impl ProblemMetrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register("leasehold_problems", "Problems of objects in status, by sort and kind", metrics.gauges.clone());
+        registry.register(
+            "leasehold_problems",
+            "Problems of objects in status, by sort and kind",
+            metrics.gauges.clone(),
+        );
         metrics
     }
 

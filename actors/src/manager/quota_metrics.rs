@@ -36,7 +36,11 @@ fn labels(name: &ResourceName, state: &str) -> Labels {
 impl QuotaMetrics {
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register("leasehold_quota_units", "Units by resource and state: limit, free, held, in_use, spent, written_off, deficit, waiting", metrics.units.clone());
+        registry.register(
+            "leasehold_quota_units",
+            "Units by resource and state: limit, free, held, in_use, spent, written_off, deficit, waiting",
+            metrics.units.clone(),
+        );
         registry.register("leasehold_quota_hints", "Hints to executors to renew at once", metrics.hints.clone());
         metrics
     }

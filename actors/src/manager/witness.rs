@@ -56,7 +56,11 @@ impl Witness {
         let core = Arc::new(Mutex::new(Some(witness::Witness::start(address.clone(), clock.now()))));
         let witness = Self { core, address, peers, clock, status, extended, refused, polls };
 
-        registry.register("leasehold_witness_requests", "Answers as a witness, by kind: extended, refused, poll", requests);
+        registry.register(
+            "leasehold_witness_requests",
+            "Answers as a witness, by kind: extended, refused, poll",
+            requests,
+        );
         registry.register_collector(Box::new(witness.clone()));
         witness
     }

@@ -1,4 +1,5 @@
-//! Agents whose behaviour is an application beside the executor, in any language. docs/agents/reference.md is its contract.
+//! Agents whose behaviour is an application beside the executor, in any language.
+//! docs/agents/reference.md is its contract.
 //!
 //! The executor keeps the state, the oplog, the idempotency keys and the fence. The application gets a state and a payload,
 //! and returns an answer and the new state. A replay never calls it, because each entry holds the new state or a patch.

@@ -1,5 +1,5 @@
-//! The agent types that the shipped executor hosts: [`counter`](Counter), [`tally`](Tally) and [`kv`](Kv). docs/agents/guide.md shows
-//! each method with its JSON.
+//! The agent types that the shipped executor hosts: [`counter`](Counter), [`tally`](Tally) and [`kv`](Kv).
+//! "Built-in types" in docs/agents/reference.md shows each method with its JSON.
 //!
 //! A service that embeds the executor brings its own [`AgentType`]s, next to these or instead of them:
 //!

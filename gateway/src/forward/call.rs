@@ -120,8 +120,8 @@ impl<'a> Forwarded<'a> {
     fn conceal(&mut self, error: CallError) -> CallError {
         let (cause, concealed) = match error {
             CallError::Refused(_) => return error,
-            // The caller still learns that credentials or a certificate were refused. docs/reference/errors.md promises that, so
-            // that an operator knows what to change.
+            // The caller still learns that credentials or a certificate were refused. docs/reference/errors.md promises
+            // that, so that an operator knows what to change.
             CallError::Unreachable(cause) => {
                 let why = match cause.barrier {
                     Barrier::GatewayCredentials => return CallError::Unreachable(cause),

@@ -290,7 +290,11 @@ impl Forwarder {
 
     /// Adds the metric `forwarded_requests`.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        registry.register("forwarded_requests", "Forwarded requests by outcome: answered, or the error's code", self.outcomes.clone());
+        registry.register(
+            "forwarded_requests",
+            "Forwarded requests by outcome: answered, or the error's code",
+            self.outcomes.clone(),
+        );
     }
 
     /// Answers a request at the gateway's HTTP port: with the owner's answer, or with a problem.

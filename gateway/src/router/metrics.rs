@@ -56,7 +56,11 @@ impl RouterMetrics {
         let router = registry.sub_registry_with_prefix("router");
         router.register("attempts", "Calls sent to an executor, repeats included", self.attempts.clone());
         router.register("retries", "Repeated attempts, by reason", self.retries.clone());
-        router.register("calls", "Calls by outcome: answered, replayed, rejected, quota_exhausted, refused, deadline, abandoned", self.calls.clone());
+        router.register(
+            "calls",
+            "Calls by outcome: answered, replayed, rejected, quota_exhausted, refused, deadline, abandoned",
+            self.calls.clone(),
+        );
         router.register("call_seconds", "How long callers waited", self.seconds.clone());
         router.register("refreshes", "Refreshes of the routing table, by outcome", self.refreshes.clone());
         router.register("watches", "Watches of the routing table: begun, failed to begin, ended", self.watches.clone());

@@ -1,4 +1,5 @@
-//! A gateway that holds tunnels for executors that nobody can dial. `docs/ownership/tunnels.md` describes it for operators.
+//! A gateway that holds tunnels for executors that nobody can dial.
+//! `docs/ownership/tunnels.md` describes it for operators.
 //!
 //! Such an executor connects to the gateway's tunnel port, and calls then travel the other way over that connection.
 //! The gateway joins the cluster and reports its tunnels to the leader, so that other gateways relay their calls here.

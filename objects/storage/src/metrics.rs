@@ -38,7 +38,11 @@ impl StorageMetrics {
         };
 
         registry.register("leasehold_objects_loads", "Objects that were loaded", metrics.loads.clone());
-        registry.register("leasehold_objects_commits", "Commits by outcome: applied, refused, unknown", metrics.commits.clone());
+        registry.register(
+            "leasehold_objects_commits",
+            "Commits by outcome: applied, refused, unknown",
+            metrics.commits.clone(),
+        );
         registry.register("leasehold_objects_alarm_failures", "Alarms that failed", metrics.alarm_failures.clone());
         registry.register("leasehold_objects_restores", "How often the database went back", metrics.restores.clone());
         let help = "How long commits took";

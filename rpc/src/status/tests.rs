@@ -224,7 +224,8 @@ fn however_long_the_words_a_status_fits_the_headers() {
     assert!(size < 12 * 1024, "{size} bytes");
 }
 
-/// The sections of `docs/reference/errors.md`: reason to its line of facts. Those that only HTTP knows are the gateway's.
+/// The sections of `docs/reference/errors.md`: reason to its line of facts.
+/// Those that only HTTP knows are the gateway's.
 fn sections() -> Vec<(String, String)> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md");
     let doc = std::fs::read_to_string(path).unwrap();

@@ -12,8 +12,7 @@ const S3_SCRIPT: &str = include_str!("../../../examples/fencing/s3.sh");
 
 /// The code block whose first line is `comment`.
 fn recipe(comment: &str) -> String {
-    let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ownership/handlers.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ownership/handlers.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2).filter_map(|block| Some(block.split_once('\n')?.1));
     blocks.find(|code| code.starts_with(comment)).unwrap_or_else(|| panic!("no block begins with {comment}")).into()
 }

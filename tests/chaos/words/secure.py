@@ -1,7 +1,8 @@
 """Switch on mutual TLS and all tokens in a running cluster, then replace every certificate and token, all under load.
 
-The cluster is that of `standbys.py`, and the steps are those of `docs/deploy/security.md`. Exit code 0: all counts were exact,
-no caller saw an error, no lease lapsed, no member was refused, and old or missing credentials were refused at the end.
+The cluster is that of `standbys.py`, and the steps are those of `docs/deploy/security.md`. Exit code 0: all counts were
+exact, no caller saw an error, no lease lapsed, no member was refused, and old or missing credentials were refused at
+the end.
 """
 
 import json

@@ -124,7 +124,8 @@ async fn every_route_has_a_documented_rule_and_admits_only_whom_it_names() {
         });
         let (rules, mut callers_by_rule) = (documented(kind), BTreeMap::new());
         for (route, address) in served(&Client::tls(place.path(), Some("certs/node")), kind, process).await {
-            let rule = rules.get(&*route).unwrap_or_else(|| panic!("docs/deploy/security.md has no rule for {kind} {route}"));
+            let rule =
+                rules.get(&*route).unwrap_or_else(|| panic!("docs/deploy/security.md has no rule for {kind} {route}"));
             println!("{kind:8} {rule:6} {route}");
             for (with, client, expected) in callers_by_rule.entry(rule).or_insert_with(|| callers(place, rule)) {
                 assert_eq!(client.verdict(&address, &route, &[]).await, *expected, "{kind} {route} with {with}");

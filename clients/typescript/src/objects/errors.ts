@@ -69,7 +69,7 @@ const FACTS = Symbol.for("leasehold.ObjectError.facts");
 export type Reason = keyof typeof ALL_RESPONSES;
 
 /**
- * Why a turn, call, read or watch failed. docs/objects/methods.md explains each.
+ * Why a turn, call, read or watch failed. docs/reference/errors.md explains each.
  * @useDeclaredType
  */
 export type ObjectErrorCode = keyof typeof RESPONSES;

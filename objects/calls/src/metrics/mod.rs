@@ -110,7 +110,11 @@ impl Metrics {
     }
 
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("leasehold_objects_calls", "Calls that this process made, by outcome: answered, not_run, unknown", self.calls.clone());
+        registry.register(
+            "leasehold_objects_calls",
+            "Calls that this process made, by outcome: answered, not_run, unknown",
+            self.calls.clone(),
+        );
         let help = "How long this process's calls took";
         registry.register_with_unit("leasehold_objects_call", help, Unit::Seconds, self.call_time.clone());
 
@@ -135,14 +139,22 @@ impl Metrics {
         registry.register("leasehold_objects_tasks_running", help, self.tasks_running.clone());
 
         let ByName { runs, durations, waits, .. } = &self.methods.0;
-        registry.register("leasehold_objects_method_runs", "Runs for calls, messages and timers, by outcome", runs.clone());
+        registry.register(
+            "leasehold_objects_method_runs",
+            "Runs for calls, messages and timers, by outcome",
+            runs.clone(),
+        );
         let help = "How long methods took, with their commits";
         registry.register_with_unit("leasehold_objects_method_run", help, Unit::Seconds, durations.clone());
         let help = "How long methods waited at their owner";
         registry.register_with_unit("leasehold_objects_method_wait", help, Unit::Seconds, waits.clone());
 
         let ByName { runs, durations, waits, .. } = &*self.tasks;
-        registry.register("leasehold_objects_task_runs", "Attempts by outcome: succeeded, failed, replaced, given_back, crashed", runs.clone());
+        registry.register(
+            "leasehold_objects_task_runs",
+            "Attempts by outcome: succeeded, failed, replaced, given_back, crashed",
+            runs.clone(),
+        );
         let help = "How long attempts took";
         registry.register_with_unit("leasehold_objects_task_run", help, Unit::Seconds, durations.clone());
         let help = "How long after their time attempts began";

@@ -61,7 +61,7 @@ def mark_too_large(message: str) -> str:
 class ObjectError(ErrorWithResponse):
     """A turn, a call or a read failed. Nothing was stored, unless this is an `OutcomeUnknown` or an `AttemptEnded`.
 
-    docs/objects/methods.md and docs/objects/methods.md explain each `code`.
+    docs/reference/errors.md explains each `code`.
     """
 
     too_large: bool
