@@ -1,4 +1,8 @@
 //! `GET /v1/presence/NAME`: whether an executor has a tunnel. Gateways and managers both serve it.
+//!
+//! The answer's `table_age_ms` is the age of the routing table from which it was read. After a change of leader,
+//! `for_ms` is off by the difference between the two managers' clocks. An ended tunnel is forgotten once its executor
+//! has left the cluster and, by default, 5 minutes have passed since its end.
 
 use crate::http::unreadable;
 use crate::problem::Problem;

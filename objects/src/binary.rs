@@ -9,6 +9,9 @@ use std::ops::Deref;
 ///
 /// They are encoded as Base64, so 3 bytes count as 4 towards a size limit. A plain `Vec<u8>` would be encoded as an
 /// array of numbers instead.
+///
+/// Their JSON is `{"$leasehold:bytes": "BASE64"}`. If your own data has that form, TypeScript and untyped Python read
+/// it as bytes too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bytes(pub Vec<u8>);
 

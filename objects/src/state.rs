@@ -8,6 +8,10 @@ use serde::de::DeserializeOwned;
 pub type CodecError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state of an object. A type that has serde's traits and [`Default`] is stored as JSON. Implement this for any other.
+///
+/// Stored fields that a serde type does not know stay in the row. A record with such fields is recognised by its place,
+/// or in a list by its `id` or its values. So moving it, or copying such an entry to another position, can fail the
+/// turn. To avoid that, give its type a field `#[serde(flatten)] rest: serde_json::Map<String, Value>`.
 pub trait State: Sized + Send + 'static {
     /// The state of a key that has no row.
     fn initial() -> Self;

@@ -232,6 +232,10 @@ impl Builder {
 
     /// A name that is unique in the cluster and survives restarts: 1 to 128 letters, digits, `.`, `_` or `-`.
     /// Default: the address, as in `10.0.0.7-8080`.
+    ///
+    /// On one machine, a new process first waits for the earlier one to leave, if both have the same
+    /// [`identity_file`](Self::identity_file). On Linux, it also waits if the earlier one has the same name and holds
+    /// its port without `SO_REUSEPORT`.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
     }
@@ -311,6 +315,9 @@ impl Builder {
 
     /// A file on a local disk that the process creates and locks. After a crash, the next process on this machine
     /// uses it to free the shards at once. Default: a file in the temporary folder.
+    ///
+    /// The default folder, `$TMPDIR/leasehold-UID-HASH.N`, is removed at an orderly stop, or by a later start once it
+    /// has been unused for an hour.
     pub fn identity_file(self, path: impl Into<PathBuf>) -> Self {
         Self { identity_file: Some(path.into()), ..self }
     }

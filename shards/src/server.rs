@@ -32,6 +32,7 @@ impl<H: Handler> Shards<H> {
     ///
     /// `routes` is an axum `Router` or another tower service, with the [`layer`](Self::layer) added. It is served over
     /// HTTP/1 and HTTP/2, without TLS. Each request has its peer's [`SocketAddr`] as an extension.
+    /// In axum, extract it as `Extension<SocketAddr>`, because `ConnectInfo` is not available.
     ///
     /// At the signal the process [leaves](Self::leave), redirects callers for a second, closes the port, and waits for
     /// running requests. Counted from the signal, they get at most `grace + 1.5 * stop_drain` to finish.

@@ -58,8 +58,25 @@ enum Command {
     /// Run a manager until it is told to stop
     Serve,
     /// Run your application in production, with its manager and its gateway: up --name shop --store URL -- COMMAND
+    ///
+    /// A peer's port defaults to --cluster-port. With --worker, --copies runs that many workers. Once each copy has
+    /// started, one working copy keeps the unit ready.
+    ///
+    /// Units may share --state-dir. If it is not on a local file system, as with NFS, SMB, FUSE or a share of Docker
+    /// Desktop, TMPDIR is used instead. An application that sets the option identity_file or socket gets no quick
+    /// restart.
+    ///
+    /// --hung-after takes 2s or more. If you set it, it also applies before the application listens, and when a key is
+    /// to blame. Workers are not watched.
+    ///
+    /// With --once, the exit code is 128 + N after signal N, and 75 if the command never started. Among copies, the
+    /// first failure counts. With --exit-on-refused-password, a password that is refused at the start gives 75 instead
+    /// of 78.
     Up(super::up::UpArgs),
     /// Run a whole cluster in this terminal, with your application or with agents, and kill parts of it
+    ///
+    /// DATABASE_URL is ignored. Beside --port, dev uses the ports 7469 to 7471, 7490 and 7493, or free ones if those
+    /// are taken. It restarts an executor that exits, but ends with 1 if that happens before all have settled.
     Dev(super::dev::DevOptions),
     /// The cluster at a glance; exit code 1 if something is wrong with it
     Status {

@@ -139,6 +139,11 @@ struct Restart {
     manager: Option<Address>,
 }
 
+/// `GET /v1/may-restart`: whether the cluster can spare another process.
+///
+/// `?executor=NAME` asks about one executor, and `?manager=HOST:PORT` about one manager. A standby can answer the
+/// latter too. A witness can be spared if there are others, and all of them answer. A manager that has stopped cleanly
+/// counts as missing only if it is a witness.
 async fn may_restart(page: State<Arc<Page>>, query: Parameters<Restart>) -> Result<(StatusCode, String), Problem> {
     const ACCEPTED: &str = "executor=NAME or manager=HOST:PORT";
     let blocker = match parameters(query, ACCEPTED)? {

@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The `tally` type. Methods: `add`, `add_many`, `get`, `top`, `total`.
+///
+/// In a payload, `key` is an alias of `word`, and `keys` of `words`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tally;
 

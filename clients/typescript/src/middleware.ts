@@ -16,6 +16,9 @@ export interface RequestEntry<State> extends Entry<State> {
  * Enters the shard of each request, refuses requests for other executors, and ends connections when their shard moves.
  * It also receives other processes' calls to objects. A `NotMine` reaches the caller only if the request has not
  * entered any shard, because it promises that nothing ran. Otherwise the caller gets a 500.
+ *
+ * Once it has ended a request, Express and Fastify begin no further handler for it. When the server closes, it ends
+ * WebSockets, event streams and long polls.
  */
 export class ShardMiddleware<State> {
   readonly #middleware: Middleware<State, Lease>;

@@ -42,6 +42,10 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /**
    * Identifies this executor in the cluster, also across restarts. It has 1 to 128 letters, digits, `.`, `_` or `-`. A
    * new executor replaces an existing one that has the same name. Default: from the address, as in `10.0.0.7-8080`.
+   *
+   * On one machine, a new process first waits for the earlier one to leave, if both have the same `identityFile`, or
+   * the same `address` and `managers`. On Linux, it also waits if the earlier one has the same name and holds its port
+   * without `SO_REUSEPORT`, or if both are children of one `node:cluster` primary and have the same name or address.
    */
   name?: string;
   /**
@@ -114,6 +118,10 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /**
    * A file through which a restarted executor frees its earlier shards without waiting for the old lease to expire. Use
    * a local disk, and one file for each executor. Default: in a temporary folder, or beside a sidecar's socket.
+   *
+   * The default folder, `$TMPDIR/leasehold-UID-HASH.N`, is removed at an orderly stop, or by a later start once it has
+   * been unused for an hour. If only the holder was killed, a new process waits for the old one to end, for up to the
+   * old one's `stallTimeoutMs`. With the default file, it waits at most 15 s, or half of `joinTimeoutMs`.
    */
   identityFile?: string;
   /** A file whose first line is the cluster's join token. It is read again when it changes. Default: no token. */

@@ -79,6 +79,9 @@ export function liveYjs<T, E = AnyEntries, Value = unknown, Event = unknown>(
 /**
  * Adds an update or a whole document, and returns once it is stored. Repeating it changes nothing. The key's shard must
  * be served here, as for {@link LiveObjects.use}.
+ *
+ * With `mustExist`, create the object first. If your `save` throws, each attempt gets `OutcomeUnknown`, and the log has
+ * the error. Convert an update in the encoding V2 with `Y.convertUpdateFormatV2ToV1`.
  * @param update Up to 64 MiB in the encoding V1, as `Y.encodeStateAsUpdate` gives it.
  * @throws Rejected with the code `INVALID_UPDATE`, `INCOMPLETE_UPDATE` or `TOO_LARGE`. Nothing has changed then.
  */

@@ -1,6 +1,9 @@
 //! Quota reservations over HTTP, for programs that hold no shard. `docs/ownership/quotas.md` is the contract.
 //!
 //! The leader stores the reservations and the gateway keeps nothing, so any gateway can close what another one opened.
+//!
+//! Reserving gets 201 with `Location`, extending gets 200, and closing gets 204. `amount`, `ttl` or `used` in the query
+//! gets 400. A new leader gives each open reservation its full `ttl` again.
 
 mod client;
 mod fields;

@@ -49,6 +49,9 @@ use syn::{Error, Item, ItemImpl};
 /// parameters are the caller's arguments. A method or a task returns a plain value, a `MethodResult<VALUE>`, or a
 /// `Result<VALUE, Failure<REFUSAL>>`.
 ///
+/// There may be up to 8 arguments. A missing last one is read as `null`, so a new release can add an `Option` at the
+/// end.
+///
 /// The kind's name is that of the type in `snake_case`, and a method's or a task's that of its function. These names
 /// are stored, so keep the old one with `name = "…"` when you rename the type or a function.
 ///
@@ -56,6 +59,7 @@ use syn::{Error, Item, ItemImpl};
 ///
 /// `#[table(name = "public.members", key = "person")]` declares a `DerivedTable`, whose column `person` holds the
 /// object's key. `#[object(inserts = [LEDGER])]` lists each `Table` into which the kind's turns insert.
+/// If a fill cannot store an object's row, that object's turns still commit as long as they leave the row unchanged.
 ///
 /// `#[object(live = MODEL)]` gives the kind a [`live`](macro@live) model.
 ///

@@ -63,6 +63,9 @@ impl<T> Remote<T> {
     /// If `after` is an [`Output::cursor`], the stream continues after that event. Otherwise it begins at the start of
     /// the latest attempt. The stream ends only after [`OutputEvent::End`](crate::OutputEvent::End) or an error.
     ///
+    /// A cancelled attempt's buffered items are dropped, and its output can stay about 12 minutes beyond `keep_output`.
+    /// If an operator retries a failed task, its events follow the end, and only a new reader gets them.
+    ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such output, or its task is of another definition. Both this call and the
     /// stream can fail with [`Error::CursorLost`] if the output has been removed, and with [`Error::Unreachable`] when

@@ -63,6 +63,10 @@ use crate::{Effects, MethodResult, Object, State};
 ///
 /// The handlers of one connection run one after the other. A handler that fails, panics or takes over 30 s closes only
 /// its own connection. Handlers run outside a turn, so they may call methods.
+///
+/// An error of Leasehold that a handler lets through closes with 1012 if it is `NotMine`, `OUTCOME_UNKNOWN`,
+/// `VERSION_CONFLICT` or `TURN_CANCELLED`. It closes with 1013 if it is `STORE_UNAVAILABLE`, `TABLE_UNAVAILABLE`,
+/// `OVERLOADED`, `BACKLOG_FULL` or `UNREACHABLE`.
 pub trait Live: Sized + Send + 'static {
     /// The state of the kind.
     type Object: Object + State;
@@ -90,6 +94,9 @@ pub trait Live: Sized + Send + 'static {
 
     /// Writes the model's changes, after [`Instance::changed`]. It is a turn, and is never run again for the same
     /// changes. If it fails, the instance ends.
+    ///
+    /// After another turn has changed the state, it may run once although the model is unchanged. That shows whether it
+    /// writes the state.
     ///
     /// A save may have a state of 4 MiB, and 10,000 entries of 1 MiB each and 4 MiB in all. Refuse a larger change in
     /// `message`.
@@ -124,6 +131,10 @@ pub trait Live: Sized + Send + 'static {
 
     /// A client has connected, and is among [`Instance::connections`]. It hears nothing until this sends to it or returns
     /// `Ok`. Take a snapshot of the model and send it with no `await` in between.
+    ///
+    /// The client gets what others have sent meanwhile before the first message of this handler, and events after the
+    /// last. Both are dropped if it fails or closes the connection. To give a reason, send it and close with no `await`
+    /// in between.
     fn connect(
         instance: &Instance<Self>,
         connection: &Connection<Self::Peer>,
@@ -143,6 +154,8 @@ pub trait Live: Sized + Send + 'static {
     }
 
     /// A connection has closed. This follows each `connect` that has returned `Ok`.
+    ///
+    /// After an abrupt end, it is cancelled if it still runs 2 s later and somebody waits for the key's next instance.
     fn disconnect(
         instance: &Instance<Self>,
         connection: &Connection<Self::Peer>,

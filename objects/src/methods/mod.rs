@@ -73,6 +73,9 @@ pub(crate) type Table = BTreeMap<&'static str, BTreeMap<&'static str, Arc<Served
 
 /// The handlers of a service's methods and tasks, for [`Store::serve`]. Every executor must serve the same ones.
 ///
+/// Methods that you declare by hand, as below, store the same names and rows as those of [`object`](crate::object).
+/// [`Turn::split`](crate::Turn::split) gives one its state and its effects at the same time.
+///
 /// ```
 /// use leasehold_objects::{Kind, Method, MethodResult, Methods, Page, Turn};
 ///

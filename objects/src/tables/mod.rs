@@ -83,6 +83,10 @@ impl<L: Rows> Rows for MethodResult<L> {
 
 /// One of your own tables, into which turns [insert](crate::Effects::insert) rows of the type `R`. Make it a constant.
 ///
+/// A column refuses a `time` with an offset, an unknown label of an enum, and more digits than a `timestamptz` keeps.
+/// It also refuses bytes or NUL in JSON, and inner arrays of different lengths. Triggers run with the role's own search
+/// path.
+///
 /// ```
 /// use leasehold_objects::{Effects, MethodResult, Table, object};
 /// use serde::{Deserialize, Serialize};

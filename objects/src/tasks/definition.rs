@@ -88,6 +88,9 @@ impl<T, A, R> TaskDefinition<T, A, R> {
     /// After this many errors or timeouts, the task has failed for good. The range is 1 to 1,000,000. Default: 5.
     ///
     /// A rejection uses up all tries. A stop or a crash uses none, so even a task with one try may run more than once.
+    ///
+    /// In a task's first 20 attempts, a failure uses no try if it follows a lost quota slot, an outage of the database,
+    /// or a call of the task that has waited 25 s.
     pub const fn tries(self, tries: u32) -> Self {
         Self { tries, ..self }
     }

@@ -204,6 +204,8 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
 
 impl<'a, V: Serialize + DeserializeOwned> Log<'a, V> {
     /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds.
+    ///
+    /// The stream borrows the log. If your loop appends or deletes entries, iterate over the result of `all` instead.
     pub fn entries(&self, page: Page<u64>) -> impl Stream<Item = Result<(u64, V), Error>> + Unpin + use<'_, 'a, V> {
         page::entries(page.range(), |range| self.0.read(range), |listing| self.decode(listing))
     }
@@ -258,6 +260,8 @@ impl<V: Serialize + DeserializeOwned> Map<'_, V> {
 
 impl<'a, V: Serialize + DeserializeOwned> Map<'a, V> {
     /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds.
+    ///
+    /// The stream borrows the map. If your loop puts or deletes entries, iterate over the result of `all` instead.
     pub fn entries(&self, page: Page<&str>) -> impl Stream<Item = Result<(String, V), Error>> + Unpin + use<'_, 'a, V> {
         page::entries(page.range(), |range| self.0.read(range), |listing| self.decode(listing))
     }

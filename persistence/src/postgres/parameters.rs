@@ -2,6 +2,12 @@
 //!
 //! An unknown parameter is refused. The driver would only log it, so a typo such as `sslmod=verify-full` would silently
 //! leave the server unverified.
+//!
+//! The first password that exists counts: that of the URL, of the section that `PGSERVICE` names, of `PGPASSWORD`, and
+//! of the passfile. Of that section, only the password and the settings for TLS and authentication count.
+//!
+//! `PGTARGETSESSIONATTRS` is ignored, and so is `PGHOSTADDR` if the URL names a server. `PGREQUIREPEER` is refused for
+//! a socket. `connect_timeout` applies to each exchange of a login.
 
 use super::environment::Environment;
 use super::relay::{ChannelBinding, Keepalives};

@@ -2,6 +2,9 @@
 //!
 //! A [`Security`] holds the credentials of one process and reloads them when their files change. Clients use it through
 //! [`Dialer::secured`](crate::channel::Dialer::secured). [`rules`] says who may call each route.
+//!
+//! A tool in Rust gets its credentials as the commands do. It reads the settings with `leasehold_config::load`, and
+//! passes the result of `Security::load` to `Dialer::secured`. Any release may change these functions.
 
 pub(crate) mod client;
 mod denied;

@@ -60,6 +60,9 @@ type KeyReader = Arc<dyn Fn(&Parts) -> Option<Result<String, InvalidValue>> + Se
 /// With [`key_from`](Self::key_from) or [`key`](Self::key), it also enters the key's shard until the answer has ended. An
 /// axum handler takes the [`Entry`](crate::Entry) as an argument. Other services call [`Entry::of`](crate::Entry::of).
 ///
+/// Inside `Router::nest`, it sees the path without the prefix. With plain hyper, serve
+/// `TowerToHyperService::new(layer.layer(service))`.
+///
 /// | A request with a key | At a hand-over | At a loss |
 /// | --- | --- | --- |
 /// | WebSocket | closed with code 1012 | the same |

@@ -49,6 +49,10 @@ class Options(TypedDict, total=False):
 
     It has 1 to 128 letters, digits, `.`, `_` or `-`. A new process replaces an existing member that has the same name.
     Default: from the address, as in `10.0.0.7-8080`.
+
+    On one machine, a new process first waits for the earlier one to leave, if both have the same `identity_file`, or
+    the same `address` and `managers`. On Linux, it also waits if the earlier one has the same name and holds its port
+    without `SO_REUSEPORT`.
     """
     via: Addresses | None
     """The tunnel ports of gateways that lead to the managers, as `host:port`.
@@ -119,6 +123,10 @@ class Options(TypedDict, total=False):
     """A file through which a restarted process frees its earlier shards without waiting for the old lease to expire.
 
     Use a local disk, and one file for each member. Default: in a temporary folder, or beside a sidecar's socket.
+
+    The default folder, `$TMPDIR/leasehold-UID-HASH.N`, is removed at an orderly stop, or by a later start once it has
+    been unused for an hour. If only the holder was killed, a new process waits for the old one to end, for up to the
+    old one's `stall_timeout`. With the default file, it waits at most 15 s, or half of `join_timeout`.
     """
     join_token_file: FilePath | None
     """A file whose first line is the cluster's join token. It is read again when it changes. Default: no token."""

@@ -179,6 +179,11 @@ class Shards(Generic[S]):
     ) -> Objects[T]:
         """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
 
+        A state must load as it was written. It may load as an equal value of its declared type, such as 1 as 1.0. A
+        `cached_property` and an attribute that `__post_init__` sets are allowed, and are not stored. A time in a named
+        zone is allowed if its class restores the zone. A stored value is still read if it breaks a constraint on a
+        field of a plain dataclass or a `TypedDict`, or on a parameter.
+
         Args:
             kind: Names the rows: 1 to 128 letters, digits, `.`, `_` or `-`.
             initial: Makes the state of a key without a row.

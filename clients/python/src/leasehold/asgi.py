@@ -143,6 +143,9 @@ class ShardMiddleware:
     ends. Any other request gets the whole grace to finish. It is cancelled when the grace is over, or at once if the
     shard is lost. Its caller then gets a 504 or a broken connection. A connection of a live object is closed by its
     instance, which first saves and sends what it has.
+
+    Work after the response, such as FastAPI's `BackgroundTasks`, gets as much time in a hand-over as a request does. It
+    is not cancelled if the shard is lost.
     """
 
     def __init__(

@@ -59,6 +59,9 @@ class YjsDocument(LiveDocument[V]):
 
         Keep neither the document nor its parts beyond the block. pycrdt counts a text in UTF-8 bytes, and an edit at an
         index inside a character may raise.
+
+        The document is a copy, in which a `BigInt` is a float, an XML hook is a map, and half of an emoji in an
+        attribute is U+FFFD. Clients, snapshots and exports get the original bytes.
         """
         room = self._yjs_room
         return room.view.open(room.add_own_edit)
@@ -99,6 +102,9 @@ async def import_update(editors: LiveObjects[YjsDocument[Any]], key: str, update
 
     A `Rejected` means that nothing has changed. Its code is `INVALID_UPDATE`, `INCOMPLETE_UPDATE` or `TOO_LARGE`. For
     other errors, see `LiveObjects.use`.
+
+    With `must_exist`, create the object first. If your `save` raises, each attempt gets `OutcomeUnknown`, and the log
+    has the error. Convert an update in the encoding V2 with `Y.convertUpdateFormatV2ToV1`.
 
     Args:
         editors: What `Kind.live` has returned.

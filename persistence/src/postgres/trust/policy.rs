@@ -1,4 +1,18 @@
 //! What a URL, the variables and the default files ask of TLS. Nothing here reads a file or the process's variables.
+//!
+//! The *root file* is `sslrootcert`, or else `PGSSLROOTCERT`, or else `~/.postgresql/root.crt` if that exists.
+//!
+//! | `sslmode` | Without a root file | With a root file |
+//! | --- | --- | --- |
+//! | `disable` | No TLS | No TLS |
+//! | `prefer` | TLS if the server has it, with any certificate | As `verify-ca`, if the server has TLS |
+//! | `require` | TLS with any certificate | As `verify-ca` |
+//! | `verify-ca` | As `verify-full` | The certificate must lead to the root file. |
+//! | `verify-full` | The name must match, under a system authority. | As `verify-ca`, and the name must match. |
+//!
+//! `sslrootcert=system` means `verify-full`, and `sslcertmode=require` is refused. With `sslnegotiation=direct`, a
+//! server that takes no direct handshake is asked for TLS in the usual way. Among several servers, one whose
+//! certificate is refused is skipped.
 
 use crate::postgres::parameters::{Parameters, Setting};
 

@@ -40,6 +40,8 @@ export interface KindOptions<T, Stored = unknown> {
   /**
    * Checks a stored JSON value and returns the state, which is JSON too, as a schema's `parse` does. Keys that it
    * strips stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
+   *
+   * A key that a turn has written must not be stripped, unless `parse` also adds keys beside it, as in a rename.
    */
   parse?: (stored: unknown) => T;
   /**

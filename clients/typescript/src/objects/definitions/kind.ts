@@ -25,6 +25,8 @@ export type AnyKind = Kind<any, any>;
 /**
  * A kind of object, with its methods and tasks. List it in the option `kinds` of `join` or `connect`.
  * `T` is the state. `E` gives the type of the entries for the name of each log and map.
+ *
+ * If the package is installed twice, import `Kind` from the same installation as `join`.
  */
 export class Kind<T, E = AnyEntries> implements Objects<T> {
   /** The kind's name. */
@@ -41,6 +43,9 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
   /**
    * Defines a method. Its arguments and its result are JSON values, which may contain `Uint8Array`s. Calls of a `body`
    * that is not `async` share commits. Such a body cannot read entries, and must not return a promise.
+   *
+   * A result of `undefined` arrives as `null`. If a message has run the method, its result is discarded unchecked.
+   * Until the first messages to an `async` method have finished, only 15 to 30 of them start each second.
    */
   method<Args extends unknown[], R>(
     name: string,
@@ -112,6 +117,8 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
   /**
    * Keeps rows of a table of the service's own equal to a function of each object's state, in the object's commits.
    * Call it before `join`. {@link Table} says what a field of a row may be.
+   *
+   * If a fill cannot store an object's row, that object's turns still commit as long as they leave the row unchanged.
    * @param name `schema.table`, or `table` for one in the schema `public`. SQLite ignores the schema.
    * @param rows Gives an object's row, its rows, or `null`. It must depend only on the key and the state, and must not
    * be `async`. If it throws, the turn fails.

@@ -19,7 +19,8 @@ export interface OutputTask<Item = unknown> extends Task {
    * Adds an item to the output. It waits only if too many items are not stored yet.
    *
    * You need not await it: items keep the order of the calls, and a failure never becomes an unhandled rejection. If an
-   * item is refused, the attempt fails, even if you catch the error.
+   * item is refused, the attempt fails, even if you catch the error, and so does every later `emit`. The attempt also
+   * fails once 100,000 items or 64 MiB wait to be stored.
    * @throws AttemptEnded, or an `ObjectError` if the item is refused.
    */
   emit(item: Item): Promise<void>;
@@ -36,6 +37,9 @@ export interface OutputTaskDefinition<Args extends unknown[] = any, T = any, Ite
   /**
    * Yields each event of one task of the object `key` once and in order, through moves and crashes. The last is `end`.
    * Readers share what it yields, and must not change it.
+   *
+   * A cancelled attempt's buffered items are dropped, and its output can stay about 12 minutes beyond `keepOutputMs`.
+   * If an operator retries a failed task, its events follow the end, and only a new reader gets them.
    * @throws NotFound if there is no such output, or if a different task function has written it. CursorLost if the
    * output that the cursor points into is gone. NotRun with the code `UNREACHABLE` when this process stops.
    */

@@ -48,6 +48,10 @@ export type RowOf<T> = T extends Table<infer Row> ? Row : never;
  *
  * A field of a row is `null`, a boolean, a number, a `bigint`, a string, a `Date`, a `Uint8Array`, an object that is
  * JSON, or an array of these.
+ *
+ * A column refuses a `time` with an offset, an unknown label of an enum, and more digits than a `timestamptz` keeps. It
+ * also refuses bytes or NUL in JSON, and inner arrays of different lengths. Triggers run with the role's own search
+ * path.
  */
 // biome-ignore lint/suspicious/noExplicitAny: Only `any` lets a plain `Table` stand for all tables.
 export class Table<Row = any> {

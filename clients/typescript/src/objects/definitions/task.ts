@@ -61,6 +61,9 @@ export interface TaskOptions<Result = unknown> {
   /**
    * After this many errors or timeouts, the task has failed for good. 1 to 1,000,000. An attempt that a stop or a crash
    * interrupts does not count. Default: 5.
+   *
+   * In a task's first 20 attempts, a failure uses no try if it follows a lost quota slot, an outage of the database, or
+   * a call of the task that has waited 25 s.
    */
   tries?: number;
   /** How long one attempt may run, up to 7 days. Default: 300,000. */

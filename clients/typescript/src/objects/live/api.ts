@@ -13,6 +13,10 @@ export type LiveData = string | Uint8Array;
  *
  * `connect`, `message` and `disconnect` may be async. Those of one connection run in order, and each has 30 s. An error
  * closes only that connection: with 4403 if it is a `Rejected`, and otherwise as a rule with 1011.
+ *
+ * An error of Leasehold that a handler lets through closes with 1012 if it is `NotMine`, `OUTCOME_UNKNOWN`,
+ * `VERSION_CONFLICT` or `TURN_CANCELLED`. It closes with 1013 if it is `STORE_UNAVAILABLE`, `TABLE_UNAVAILABLE`,
+ * `OVERLOADED`, `BACKLOG_FULL` or `UNREACHABLE`.
  */
 export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unknown, Event = unknown> {
   /**
@@ -28,6 +32,9 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
    *
    * One save may put or delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments and
    * events. Refuse a larger change in `message`.
+   *
+   * After another turn has changed the state, it may run once although the model is unchanged. That shows whether it
+   * writes the state.
    */
   save?: (turn: Turn<T, E>, model: Model) => unknown;
   /**
@@ -36,7 +43,13 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
    * log or map that `load` has opened, unless that turn publishes to the handler `event`.
    */
   reload?: (turn: Turn<T, E>, model: Model) => unknown;
-  /** Runs first for each connection. The client hears nothing of the instance until this sends to it or returns. */
+  /**
+   * Runs first for each connection. The client hears nothing of the instance until this sends to it or returns.
+   *
+   * The client gets what others have sent meanwhile before the first message of this handler, and events after the
+   * last. Both are dropped if it throws or closes the connection. To give a reason, send it and close with no `await`
+   * in between.
+   */
   connect?: (model: Model, connection: LiveConnection<Value>) => unknown;
   /** Runs for each message. Default: messages are ignored. */
   message?: (model: Model, connection: LiveConnection<Value>, data: LiveData) => unknown;
@@ -64,6 +77,8 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
    * Replaces the code of each close that Leasehold makes, for clients that stay away only after a code of their own. It
    * does not apply to {@link LiveConnection.close}. If it throws or gives an invalid code, that is logged, and the code
    * stays. Default: all codes stay.
+   *
+   * It also does not apply to a close that `ws` makes itself, as when its `maxPayload` is below `maxMessageBytes`.
    */
   closeCode?: (code: number) => number;
 }

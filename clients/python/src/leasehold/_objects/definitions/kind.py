@@ -174,6 +174,13 @@ class Kind(Objects[T]):
         A plain `def` runs on the event loop, so it must not block. Its calls for one key can share a commit. An
         `async def` may wait, for entries or for other services, and has a commit of its own.
 
+        Parameters may have defaults, but mypy expects every argument in a call. A `bytes` field of a Pydantic model is
+        sent as text if it is valid UTF-8. An invalid result fails a called turn with `INVALID_STATE`. If a message has
+        run the method, its result and a refusal's data are discarded unchecked.
+
+        A message's run pauses at its own `await`s, so that callers come first. Coroutines that it starts with
+        `asyncio.gather` do not pause.
+
         Args:
             function: Takes a `Turn`, and then positional parameters.
             name: Names the method in calls and in stored messages. Default: the function's name.
@@ -285,6 +292,12 @@ class Kind(Objects[T]):
         An `async def` is cancelled when its attempt must stop. A plain `def` runs in a thread of its own. After a crash
         or a stop the function begins again, which does not count against `tries`. Raises `InvalidOption`.
 
+        In a task's first 20 attempts, a failure does not count either if it follows a lost quota slot, an outage of the
+        database, or a `Task.call` that has waited 25 seconds.
+
+        While other threads compute, the start of a `def` task's thread is delayed by up to 30 seconds. In such a
+        thread, `SystemExit` fails only the attempt. In an `async def`, it ends the process.
+
         Args:
             function: Takes a `Task`, and then positional parameters, whose annotations are checked.
             name: Names it in stored tasks. Default: the function's name.
@@ -320,6 +333,9 @@ class Kind(Objects[T]):
         Each commit that stores a state also stores its rows, and deleting the object deletes them. The function takes
         the key and a copy of the state. It must be pure, and not async. Annotate it as returning `Row`, `Row | None` or
         `list[Row]`, where `Row` is a class as for [`Table`][leasehold.Table]. A list may have 1,000 rows.
+
+        If a fill cannot store an object's row, that object's turns still commit as long as they leave the row
+        unchanged.
 
         Use it before the kind is given to `join`. Raises `InvalidOption`.
 

@@ -23,7 +23,12 @@ MAX_VERSION = 2**31 - 1
 
 
 class Table(Generic[R]):
-    """One of your own tables, into which turns insert rows. List it in `inserts` of each kind that does."""
+    """One of your own tables, into which turns insert rows. List it in `inserts` of each kind that does.
+
+    A column refuses a `time` with an offset, an unknown label of an enum, and more digits than a `timestamptz` keeps.
+    It also refuses bytes or NUL in JSON, and inner arrays of different lengths. Triggers run with the role's own search
+    path.
+    """
 
     def __init__(self, name: str, row: type[R]) -> None:
         """Declares a table that your own migrations create. Raises `InvalidOption`.

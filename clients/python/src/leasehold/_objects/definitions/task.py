@@ -39,7 +39,10 @@ class TaskFailure:
     error: str
     """The name of the last exception's class, such as `Rejected`, or `Timeout` if the attempt timed out."""
     message: str
-    """What went wrong, with its causes, for people."""
+    """What went wrong, with its causes, for people.
+
+    It has only the causes that `raise ... from` names. An error's `__context__` is shown only to operators.
+    """
     code: str | None
     """The code of a `Rejected`."""
 

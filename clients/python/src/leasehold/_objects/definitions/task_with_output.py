@@ -71,6 +71,12 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
         function has written it. Raises `CursorLost` if the output that the cursor points into is gone. When this
         process stops, it raises `NotRun` with the code `UNREACHABLE`.
 
+        Read on the event loop on which the process has joined or connected. As HTTP responses, `NotFound` is a 404, and
+        `CursorLost` a 410.
+
+        A cancelled attempt's buffered items are dropped, and its output can stay about 12 minutes beyond `keep_output`.
+        If an operator retries a failed task, its events follow the end, and only a new reader gets them.
+
         Args:
             key: The key of the task's object.
             name: Selects the task that was last started under this name. With `after`, reading continues in the

@@ -43,6 +43,10 @@ class Live(Generic[V]):
     All handlers except `save` and `event` may be `async`, and are then cancelled after 30 seconds. A plain `def` runs
     on the event loop, so it must not block. The handlers of one connection run in order, and an error closes only that
     connection: with 4403 for a `Rejected`, and with 1011 for a bug.
+
+    An error of Leasehold that a handler lets through closes with 1012 if it is `NotMine`, `OUTCOME_UNKNOWN`,
+    `VERSION_CONFLICT` or `TURN_CANCELLED`. It closes with 1013 if it is `STORE_UNAVAILABLE`, `TABLE_UNAVAILABLE`,
+    `OVERLOADED`, `BACKLOG_FULL` or `UNREACHABLE`. `SystemExit` and `KeyboardInterrupt` end the process.
     """
 
     # This is set before `__init__` runs. The name keeps clear of a subclass's own attributes.
@@ -62,6 +66,9 @@ class Live(Generic[V]):
         changes are closed with 4422, or all if there are none. One save covers at most 125 messages. It may put or
         delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments and events. Refuse a
         larger change in `message`.
+
+        After another turn has changed the state, it may run once although the model is unchanged. That shows whether it
+        writes the state.
         """
 
     def reload(self, turn: Turn[Any], /) -> Awaitable[None] | None:
@@ -76,6 +83,10 @@ class Live(Generic[V]):
         """A client has arrived, and is listed in `connections`. It hears nothing until this sends to it or returns.
 
         Take a snapshot of the model and send it with no `await` in between.
+
+        The client gets what others have sent meanwhile before the first message of this handler, and events after the
+        last. Both are dropped if it raises or closes the connection. To give a reason, send it and close with no
+        `await` in between.
         """
         return None
 
@@ -123,7 +134,10 @@ class Live(Generic[V]):
         instance.send([it for it in instance.listed if it is not exclude], data)
 
     def on_end(self, clean_up: Callable[[], object], /) -> None:
-        """Calls `clean_up` once when the instance ends, for whatever reason. It may be `async`. The last runs first."""
+        """Calls `clean_up` once when the instance ends, for whatever reason. It may be `async`. The last runs first.
+
+        The key's next instance waits for the clean-ups, for a second at most.
+        """
         self._live_instance.add_clean_up(clean_up)
 
     def spawn(self, work: Coroutine[Any, Any, object], /) -> None:
