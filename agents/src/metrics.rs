@@ -86,21 +86,13 @@ impl ExecutorMetrics {
             "Agents of gained shards that could not be recovered at once",
             all.recovery_failures.clone(),
         );
-        executor.register(
-            "oplog_failures",
-            "Calls of the oplog store that failed or were not answered in time, by call",
-            all.oplog_failures.clone(),
-        );
+        executor.register("oplog_failures", "Failed calls of the oplog store, by call", all.oplog_failures.clone());
 
         executor.register("deletions", "Deletions that reached an agent, by outcome", all.deletions.clone());
-        executor.register(
-            "consultations",
-            "Times that an application was asked what a method comes to, by outcome",
-            all.consultations.clone(),
-        );
+        executor.register("consultations", "Calls to bridged applications, by outcome", all.consultations.clone());
         executor.register(
             "unknown_type_agents",
-            "Agents of gained shards left alone because this executor does not know their type",
+            "Agents that were skipped because their type is unknown",
             all.unknown_types.clone(),
         );
         executor.register(
@@ -122,21 +114,13 @@ impl ExecutorMetrics {
             "Oplog entries moved to the archive layer",
             self.archived_entries.clone(),
         );
-        executor.register(
-            "archived_bytes",
-            "Bytes of the compressed chunks that entries were moved into",
-            self.archived_bytes.clone(),
-        );
+        executor.register("archived_bytes", "Compressed size of archived entries", self.archived_bytes.clone());
         executor.register(
             "archive_failures",
-            "Moves to the archive layer, and sweeps of it, that failed, by call",
+            "Failures of the archive, by call: move, sweep",
             self.archive_failures.clone(),
         );
-        executor.register(
-            "archive_swept_objects",
-            "Objects removed from the archive because no oplog names them",
-            self.swept_objects.clone(),
-        );
+        executor.register("archive_swept_objects", "Unreferenced blobs that were deleted", self.swept_objects.clone());
     }
 
     /// Counts one move or sweep that failed.

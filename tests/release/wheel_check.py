@@ -1,4 +1,4 @@
-"""Does what README.md and docs/python.md tell a new user to do, outside the checkout and without Rust.
+"""Does what README.md and docs/languages/python.md tell a new user to do, outside the checkout and without Rust.
 
 `make trial NAME=wheel` runs it. Only the port differs from what is printed there. An argument names another wheel.
 """
@@ -20,6 +20,7 @@ from pathlib import Path
 from release import notices
 from release.support import Check
 from testbed.calls import call
+from testbed.pages import blocks
 from testbed.paths import ROOT
 from testbed.ports import free_port
 from testbed.waiting import wait_for
@@ -73,6 +74,7 @@ def follow(page, check, environment):
     folder, port, counts = check.folder, free_port(), Counter()
     program, commands, curl = first_example(page)
     (folder / "visits.py").write_text(program)
+    (folder / "tables.sql").write_text("".join(text for language, text in blocks(page) if language == "sql"))
     [command] = (it for it in commands if "visits.py" in it)
     dev, gateway = start(check, command, environment | {"PORT": str(port)}), f"127.0.0.1:{port}"
     wait_for("the banner", lambda: dev.must_run() or f"HTTP http://{gateway}" in dev.log.read_text())
@@ -95,13 +97,13 @@ def follow(page, check, environment):
 
 def check_wheel(folder, wheel=DOCUMENTED_WHEEL):
     environment = new_users_environment(folder)
-    install = "\n".join(takewhile(lambda it: "shard-manager" not in it, first_example("docs/python.md")[1]))
+    install = "\n".join(takewhile(lambda it: "shard-manager" not in it, first_example("docs/languages/python.md")[1]))
     assert DOCUMENTED_WHEEL in install, install
     shell(install.replace(DOCUMENTED_WHEEL, wheel).replace("CHECKOUT", f"'{ROOT}'"), folder, environment)
     notices.in_wheel(folder / "venv")
     with Check() as check:
         (check.folder / "venv").symlink_to(folder / "venv")
-        follow("docs/python.md", check, environment)
+        follow("docs/languages/python.md", check, environment)
     with Check() as check:
         follow("README.md", check, environment | {"PATH": f"{folder}/venv/bin:{environment['PATH']}"})
 

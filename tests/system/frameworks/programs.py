@@ -1,4 +1,4 @@
-"""The page, the environments that prepare.sh installs, and a client."""
+"""The page, its examples, the environments that prepare.sh installs, and a client."""
 
 import os
 from pathlib import Path
@@ -10,7 +10,8 @@ from testbed.pages import block
 from testbed.paths import ROOT
 from testbed.waiting import PATIENCE
 
-PAGE = "docs/build/live-frameworks.md"
+PAGE = "docs/live/frameworks.md"
+EXAMPLES = ROOT / "examples/frameworks"
 HERE = Path(__file__).resolve().parent
 PYTHON_BIN = ROOT / "target/frameworks/python/bin"
 NODE_PROJECT = ROOT / "target/frameworks/node"

@@ -1,4 +1,4 @@
-/** Durable state for each key, as the service sees it. docs/build/objects.md is the manual. */
+/** Durable state for each key, as the service sees it. docs/objects/methods.md is the manual. */
 
 import type { Awaitable } from "../../core/service.js";
 import type { ArgumentsOf, Method } from "./method.js";
@@ -40,6 +40,8 @@ export interface KindOptions<T, Stored = unknown> {
   /**
    * Checks a stored JSON value and returns the state, which is JSON too, as a schema's `parse` does. Keys that it
    * strips stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
+   *
+   * A key that a turn has written must not be stripped, unless `parse` also adds keys beside it, as in a rename.
    */
   parse?: (stored: unknown) => T;
   /**
