@@ -178,7 +178,8 @@ async fn two_hundred_executors_outlive_their_leader_and_renew_once_a_period() {
 fn once_a_period(sent: &Sent, span: Duration) {
     let sent = sent.lock().unwrap();
     assert_eq!(sent.len(), 200);
-    let (least, most) = (span.as_secs() / 2, span.as_secs() * 10 / 18 + 1);
+    let least = span.as_secs() / 2;
+    let most = span.as_secs() * 10 / 18 + 1;
     for (executor, renewals) in sent.iter() {
         let times = renewals.len() as u64;
         assert!((least..=most).contains(&times), "{executor}: {times} renewals in {span:?}");

@@ -99,6 +99,21 @@ async def j8_the_clock_waits_until_the_functions_of_new_attempts_have_begun():
         assert began_at == [0] * 5
 
 
+async def j8_real_time_does_not_count_against_the_timeout_of_a_task():
+    ended = []
+    async with opened() as (test, boxes):
+
+        @boxes.kind.task(timeout=0.01)
+        async def sleeps(task):
+            await asyncio.sleep(0.3)
+            ended.append(task.attempt)
+
+        async with boxes.kind.open("a") as box:
+            sleeps.start(box)
+        await test.advance(60)
+        assert ended == [1]
+
+
 async def m13_the_clock_can_be_moved_between_two_joins():
     boxes = Boxes([])
     with without_manager(joining(boxes), 1) as test:

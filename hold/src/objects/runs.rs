@@ -15,14 +15,14 @@ pub(crate) struct Takes {
     runs: bool,
     operations: bool,
     peeks: bool,
-    stopwatches: bool,
+    pub stopwatches: bool,
     pub ends_at_commit: bool,
     /// Whether the application may have another system time than the holder, because a test fakes it.
     has_own_time: bool,
 }
 
 impl Takes {
-    /// The application reports no times, so that the timeouts of tasks go by the clock that the test moves.
+    /// The times that the application reports are ignored, so that the timeouts of tasks go by the clock that the test moves.
     pub const IN_TESTKIT: Self = Self {
         runs: true,
         operations: true,

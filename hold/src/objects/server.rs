@@ -308,7 +308,9 @@ impl Server {
             }
             Request::Emit { attempt, items } => self.emit(line, attempt, items),
             Request::TimeUsed { attempts, runs } => {
-                self.count_time(attempts, runs);
+                if self.takes.stopwatches {
+                    self.count_time(attempts, runs);
+                }
                 Ok(())
             }
             Request::AttemptDone { attempt, ended, has_lost_slots } => {

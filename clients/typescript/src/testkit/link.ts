@@ -102,8 +102,6 @@ export class TestLink {
 
   /** Takes a line of the application. */
   write(line: Outgoing): boolean {
-    // Here the timeouts of tasks go by the clock that the test moves.
-    if (line.type === "time_used") return true;
     // Only a line with a timeout has a caller, who would wait for a method.
     if ("timeout_ms" in line) refuseFakes();
 
