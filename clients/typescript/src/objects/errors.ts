@@ -195,7 +195,8 @@ const PLAIN_DATA = Symbol.for("leasehold.Rejected.plainData");
 
 /**
  * Throw it in a method to refuse on purpose. The turn stores nothing, and the caller gets this error. If a message ran
- * the method, that message is not delivered again.
+ * the method, that message is not delivered again. It is kept for 30 days, so that an operator can retry or drop it. A
+ * timer that the object set for itself is not kept.
  */
 export class Rejected extends ObjectError {
   /** The name of the class. */

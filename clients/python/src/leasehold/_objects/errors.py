@@ -193,8 +193,11 @@ class MethodError(ObjectError):
 class Rejected(ObjectError):
     """Raise it in a method to refuse on purpose. Nothing is stored, and the caller gets the same error.
 
-    If a message ran the method, the rejection is logged, and that message is not delivered again. The HTTP response is
-    a 422 with the error's `code`, text and `data`. If a subclass does not call this constructor, the text is its name.
+    If a message ran the method, the rejection is logged, and that message is not delivered again. It is kept for 30
+    days, so that an operator can retry or drop it. A timer that the object set for itself is not kept.
+
+    The HTTP response is a 422 with the error's `code`, text and `data`. If a subclass does not call this constructor,
+    the text is its name.
     """
 
     data: Any
