@@ -180,7 +180,7 @@ impl Job {
 
 /// Asks the operator, and fails unless the answer is yes.
 async fn confirm(Plan { creates, replaces, .. }: &Plan) -> Result<(), Failure> {
-    tell(&format!("Replace {replaces} objects and create {creates}? Type yes to go on."));
+    tell(&format!("Objects to replace: {replaces}. To create: {creates}. Type yes to go on."));
 
     // Reading blocks, and meanwhile the client must go on following the routing table.
     let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;

@@ -50,7 +50,7 @@ impl SelectionArgs {
 
 /// The failure of a command that has found nothing, as after a typing mistake.
 pub(super) fn nothing_selected() -> Failure {
-    Failure::new(Exit::Failed, "there is no object to take; check the source, and --kind, --prefix and the times")
+    Failure::new(Exit::Failed, "there is no object to take; check the source, --kind, --key, --prefix and the times")
 }
 
 impl Selected {
