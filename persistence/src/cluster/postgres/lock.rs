@@ -149,7 +149,7 @@ pub(crate) async fn take_over(
     Ok(Title { id, owner, timeline, system: server.system(connection).await? })
 }
 
-/// A request to the lock's task to confirm the lock, and then to commit the heartbeat if there is one.
+/// A request to the lock's task to confirm the lock, and to commit the heartbeat if there is one.
 type Request = (Option<Heartbeat>, oneshot::Sender<Result<(), Error>>);
 
 /// A handle on the task that keeps the lock.
@@ -181,7 +181,7 @@ impl LockHandle {
         self.ask(None).await
     }
 
-    /// Confirms, then commits `heartbeat` in the same session if the cluster's row still has its token.
+    /// Commits `heartbeat` if the session holds the lock, and the cluster's row still has its token.
     ///
     /// # Errors
     /// As [`Self::confirm`].
@@ -189,7 +189,7 @@ impl LockHandle {
         self.ask(Some(heartbeat)).await
     }
 
-    /// When the lock was taken, or last confirmed.
+    /// When the lock was taken, or last confirmed. A heartbeat confirms it too.
     pub fn confirmed_at(&self) -> Instant {
         *self.confirmed.borrow()
     }
@@ -238,29 +238,34 @@ struct LockSession {
     confirmations: watch::Sender<Instant>,
 }
 
+/// SQL that has a row if the asking session holds the lock $1.
+const HELD: &str = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
+     AND pid = pg_backend_pid() AND ((classid::bigint << 32) | objid::bigint) = $1";
+
 impl LockSession {
     async fn confirm(&mut self) -> Result<(), Error> {
-        const HELD: &str = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
-             AND pid = pg_backend_pid() AND ((classid::bigint << 32) | objid::bigint) = $1";
         let otherwise = "the session does not hold the lock any more, although it lives; a pooler, or somebody by hand, has \
              released it";
-        self.expect_row(query(HELD).bind(self.key), otherwise).await?;
-        self.confirmations.send_replace(Instant::now());
-        Ok(())
+        self.expect_row(query(HELD).bind(self.key), otherwise).await
     }
 
     /// Commits a heartbeat. It only reads the cluster's row in `head`, so that it does not wait for a long write.
     async fn beat(&mut self, Heartbeat { title, ttl }: Heartbeat) -> Result<(), Error> {
-        const BEAT: &str = "INSERT INTO heartbeats (cluster, owner, number, ttl_ms, server) \
-             SELECT id, owner, 1, $3, pg_postmaster_start_time() FROM head WHERE id = $1 AND owner = $2 \
+        let sql = format!(
+            "INSERT INTO heartbeats (cluster, owner, number, ttl_ms, server) \
+             SELECT id, owner, 1, $4, pg_postmaster_start_time() FROM head \
+             WHERE id = $2 AND owner = $3 AND EXISTS ({HELD}) \
              ON CONFLICT (cluster) DO UPDATE SET owner = excluded.owner, number = heartbeats.number + 1, \
-             ttl_ms = excluded.ttl_ms, server = excluded.server RETURNING 1";
-        let beat = query(BEAT).bind(title.id).bind(title.owner).bind(signed(ttl.as_ms()));
-        self.expect_row(beat, "its row in table head is gone, or says that another manager took over").await
+             ttl_ms = excluded.ttl_ms, server = excluded.server RETURNING 1"
+        );
+        let beat = query(AssertSqlSafe(sql)).bind(self.key).bind(title.id).bind(title.owner).bind(signed(ttl.as_ms()));
+        let otherwise = "its row in table head is gone, or says that another manager took over; or the session does not \
+             hold the lock any more";
+        self.expect_row(beat, otherwise).await
     }
 
-    /// Runs `statement`. If it returns no row, the ownership is lost, and the text `otherwise` is reported as the
-    /// reason.
+    /// Runs `statement`, whose row confirms the lock. If it returns none, the ownership is lost, and the text `otherwise`
+    /// is reported as the reason.
     async fn expect_row(&mut self, statement: Query<'_, Postgres, PgArguments>, otherwise: &str) -> Result<(), Error> {
         if let Some(why) = self.lost.get() {
             return Err(Error::NotOwner(why.clone()));
@@ -271,7 +276,10 @@ impl LockSession {
         let is_kept = keeps_session(&answer);
         let why = match answer {
             Ok(rows) if rows.is_empty() => format!("{place}: {otherwise}"),
-            Ok(_) => return Ok(()),
+            Ok(_) => {
+                self.confirmations.send_replace(Instant::now());
+                return Ok(());
+            }
             Err(failed) if is_kept => return Err(self.server.outage(place, &failed).into()),
             Err(failed) if refused(&failed) => format!("{place}: the session that held the lock is closed: {failed}"),
             Err(failed) => format!(
@@ -285,15 +293,16 @@ impl LockSession {
 
     async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut waiting = Vec::new();
-        // One query answers all requests that arrived before it began.
+        // One query answers all plain confirmations that arrived before it began.
         while self.lost.get().is_none() && requests.recv_many(&mut waiting, MAX_REQUESTS).await > 0 {
-            let confirmed = self.confirm().await;
+            let mut confirmed: Option<Result<(), Error>> = None;
             // Answer the plain confirmations first, so that they do not wait for a heartbeat's commit.
             waiting.sort_by_key(|(heartbeat, _)| heartbeat.is_some());
             for (heartbeat, reply) in waiting.drain(..) {
-                let answer = match heartbeat {
-                    Some(heartbeat) if confirmed.is_ok() => self.beat(heartbeat).await,
-                    Some(_) | None => confirmed.clone(),
+                let answer = match (heartbeat, &confirmed) {
+                    (Some(heartbeat), _) => self.beat(heartbeat).await,
+                    (None, Some(answer)) => answer.clone(),
+                    (None, None) => confirmed.insert(self.confirm().await).clone(),
                 };
                 // The caller may have stopped waiting.
                 let _ = reply.send(answer);
