@@ -4,6 +4,7 @@ use crate::election_conformance::{Backend, Candidate, LONG, SHORT, postgres_opti
 use crate::election_postgres::{eventually, url_of};
 use crate::writes::{SHARDS, cluster, count};
 use leasehold_harness::{Postgres, Proxy, Relay, free_port};
+use leasehold_model::election::Kept;
 use leasehold_model::report::MemberState;
 use leasehold_persistence::Elections;
 use leasehold_persistence::cluster::Error;
@@ -98,4 +99,20 @@ async fn a_session_that_hangs_while_it_is_set_up_is_given_up_after_the_ttl() {
     let network = Proxy::before(server.port());
     network.set(Relay::HoldRequestsWith("pg_backend_pid"));
     assert_outage(&*server.url_at(network.port()).elections(SHORT), &format!("no answer within {SHORT:?}")).await;
+}
+
+#[tokio::test]
+async fn a_heartbeat_ends_the_leadership_of_a_session_that_has_lost_its_lock() {
+    let (server, url) = start();
+    let leader = Candidate::stand(&url, 1, LONG).await;
+    leader.win().await;
+    // Only the session itself can release its lock, so a trigger does that after the next heartbeat.
+    server.sql(
+        "CREATE FUNCTION unlock() RETURNS trigger LANGUAGE plpgsql AS \
+         'BEGIN PERFORM pg_advisory_unlock_all(); RETURN NULL; END'; \
+         CREATE TRIGGER unlock AFTER UPDATE ON leasehold.heartbeats FOR EACH ROW EXECUTE FUNCTION unlock()",
+    );
+
+    assert!(matches!(leader.elections.keep_alive(leader.id).await.unwrap(), Kept::Held(_)));
+    assert_eq!(leader.elections.keep_alive(leader.id).await.unwrap(), Kept::Gone);
 }
