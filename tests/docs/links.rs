@@ -63,7 +63,8 @@ const MANUAL_FOLDERS: [&str; 2] = ["docs/", "/usr/share/doc/leasehold/"];
 fn pages_named_in(text: &str) -> Vec<String> {
     let mut links = Vec::new();
     for (at, folder) in MANUAL_FOLDERS.iter().flat_map(|folder| text.match_indices(folder)) {
-        let (before, after) = (&text[..at], &text[at + folder.len()..]);
+        let before = &text[..at];
+        let after = &text[at + folder.len()..];
         let path = after.split(|c| !is_word(c) && !"-/.#".contains(c)).next().unwrap().trim_end_matches('.');
         if !path.ends_with(".md") && !path.contains(".md#") {
             continue;

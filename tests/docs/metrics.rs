@@ -64,7 +64,8 @@ fn alerts_and_the_dashboard_name_only_registered_metrics() {
 
 #[test]
 fn every_alert_has_a_runbook_entry_and_a_test() {
-    let (runbook, tests) = (read("docs/operate/runbook.md"), read("deploy/monitoring/alerts-test.yaml"));
+    let runbook = read("docs/operate/runbook.md");
+    let tests = read("deploy/monitoring/alerts-test.yaml");
     for rule in read("deploy/monitoring/alerts.yaml").split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap();
         assert!(rule.contains("runbook: ") && runbook.contains(&format!("| `{name}` |")), "{name} has no runbook");
