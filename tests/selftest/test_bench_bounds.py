@@ -52,9 +52,9 @@ def test_the_kept_run_has_every_figure_and_the_page_and_the_readme_show_it() -> 
     assert checked.returncode == 0, checked.stderr
 
 
-def test_every_published_result_keeps_its_bound() -> None:
+def test_every_published_result_keeps_its_bound_except_the_known_misses() -> None:
     lines = (ROOT / "tests/bench/run.jsonl").read_text().splitlines()
     run = {line["name"]: line for line in map(json.loads, lines)}
     bounds = bounds_of_the_program()
-    missed = [run[name] for name in published() - KNOWN_MISSES if (bound := bounds[name]) and not bound.holds(run[name])]
-    assert missed == []
+    missed = {name for name in published() if (bound := bounds[name]) and not bound.holds(run[name])}
+    assert missed == KNOWN_MISSES
