@@ -3,6 +3,7 @@
 use super::{Board, Canvas, SECOND, Warnings, close_code, gauges, greet, hear, join, start, strokes};
 use crate::{Connection, Effects, Instance, Live, Loading, MethodResult, Payload, Service, live, object};
 use serde::{Deserialize, Serialize};
+use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep};
 
 #[tokio::test(start_paused = true)]
@@ -171,4 +172,48 @@ async fn n3_case_114_reload_comes_before_each_save_so_neither_side_loses_a_chang
 
     tokio::join!(messages, calls);
     assert_eq!(test.to::<Total>("a").read().await.unwrap().0, 200_200);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Hall;
+
+#[object(live = Chatter)]
+impl Hall {}
+
+struct Chatter;
+
+#[live]
+impl Live for Chatter {
+    type Object = Hall;
+
+    async fn load(_: &Hall, _: &mut Effects<Hall>, _: &mut Loading) -> MethodResult<Self> {
+        Ok(Self)
+    }
+
+    async fn connect(_: &Instance<Self>, connection: &Connection<()>) -> MethodResult {
+        connection.send("snapshot");
+        Ok(())
+    }
+
+    async fn message(hall: &Instance<Self>, _: &Connection<()>, _: Payload) -> MethodResult {
+        hall.broadcast("change");
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn n5_a_connect_that_sends_at_once_is_heard_first_however_many_clients_arrive_together() {
+    let test = Service::new("test").object::<Hall>().test().await.unwrap();
+    // Tokio makes a busy task yield. Each size of the crowd moves the place at which that happens.
+    for crowd in [10, 20, 50, 100, 150, 200, 300] {
+        let key = crowd.to_string();
+        let mut clients = Vec::from_iter((0..crowd).map(|_| test.connect::<Chatter>(&key, ())));
+        for client in &clients {
+            unconstrained(client.send("edit")).await;
+        }
+
+        for client in &mut clients {
+            assert_eq!(hear(client).await, "snapshot", "among {crowd}");
+        }
+    }
 }
