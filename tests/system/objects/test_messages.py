@@ -14,10 +14,22 @@ from testbed.waiting import wait_for
 
 FAILING, BACKLOG = "message failing", "message backlog"
 MAX_BACKLOG = 1000
+# An owner reads all its messages again this often.
+REREAD_S = 60
 
 
 def retry(cluster: Cluster, sender: str) -> None:
     wait_for("the retry", lambda: cluster.run("objects", "retry", "room", sender).returncode == 0, 0.1)
+
+
+def await_long_pause(cluster: Cluster, sender: str) -> None:
+    """It follows many failures, and only the operator can end it in time."""
+
+    def has_long_pause() -> int:
+        cluster.sql("UPDATE messages SET failures = 20 WHERE key = $1 AND failures BETWEEN 1 AND 19", sender)
+        return cluster.waiting(sender, "failures > 20")
+
+    wait_for("a long pause", has_long_pause, 0.1)
 
 
 def test_m8_the_messages_of_a_pair_take_effect_once_and_in_order(shared: Cluster) -> None:
@@ -150,12 +162,7 @@ def test_m9_case_96_a_failing_message_holds_up_only_its_pair_and_shows_in_status
         shared.shows((FAILING, sender))
         shared.move()
 
-        def has_long_pause() -> int:
-            """It follows many failures, and only the operator can end it in time."""
-            shared.sql("UPDATE messages SET failures = 20 WHERE key = $1 AND failures BETWEEN 1 AND 19", sender)
-            return shared.waiting(sender, "failures > 20")
-
-        wait_for("a long pause", has_long_pause, 0.1)
+        await_long_pause(shared, sender)
         [(number,)] = shared.sql("SELECT id FROM messages WHERE key = $1 AND failures > 0", sender)
         status = shared.says("planned failure", "status")
         assert status.returncode == 1
@@ -177,6 +184,22 @@ def test_m9_an_operator_drops_a_failing_message_by_sql_and_its_pair_goes_on(shar
         shared.sql(f"DELETE FROM messages WHERE id = {number}")
         wait_for("the next message", lambda: shared.notes(receiver) == [2])
         shared.shows()
+
+
+@pytest.mark.only("python", "postgres")
+def test_m9_a_pair_goes_on_once_status_has_lost_its_deleted_message(fresh: Cluster) -> None:
+    fresh.boot()
+    sender, receiver, other = fresh.key(), fresh.key(1), fresh.key()
+    with fresh.files(f"fail-{sender}"):
+        fresh.owner.run(sender, tell(receiver, ["fail", sender], note(1)), tell(receiver, note(2)))
+        await_long_pause(fresh, sender)
+        fresh.says("attempt 21", "status")
+        fresh.sql("DELETE FROM messages WHERE key = $1 AND failures > 0", sender)
+
+        # Another failure makes the owner read the failing messages again.
+        fresh.owner.run(other, tell(receiver, ["fail", sender]))
+        fresh.shows((FAILING, other))
+        wait_for("the next message", lambda: fresh.notes(receiver) == [2], patience=REREAD_S / 2)
 
 
 def test_m9_a_rejected_message_leaves_its_queue_is_logged_and_changes_nothing(shared: Cluster) -> None:

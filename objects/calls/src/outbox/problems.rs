@@ -39,6 +39,7 @@ pub(super) struct Problems {
 #[derive(PartialEq, Eq, Hash)]
 struct FailureId {
     message: MessageId,
+    pair: Pair,
     failures: u32,
     /// Whether it is a task without a try left.
     is_final: bool,
@@ -128,6 +129,7 @@ impl Outbox {
 
             let failure = FailureId {
                 message: message.id,
+                pair: message.pair.clone(),
                 failures: message.failures,
                 is_final: message.is_task() && message.time() >= NEVER,
                 epoch: lease.epoch(),
@@ -136,6 +138,11 @@ impl Outbox {
             shown.insert(failure, problem);
         }
         self.metrics.messages_failing.set(shown.len().try_into().unwrap_or(i64::MAX));
+
+        // An operator may have deleted such a message, and then nothing in the index of times leads to those behind it.
+        for ended in earlier.into_keys() {
+            self.note_pair(ended.pair);
+        }
     }
 
     /// Shows the problem of a failing message until an operator retries it, or the lease is over.
@@ -169,7 +176,7 @@ impl Outbox {
             let pause = async {
                 let left_ms = retry_at.unwrap_or(0).saturating_sub(own.storage.now_ms()).max(0);
                 sleep(Duration::from_millis(left_ms.unsigned_abs())).await;
-                own.look_again(&pair);
+                own.problems.may_have_changed();
                 std::future::pending().await
             };
 
@@ -178,15 +185,8 @@ impl Outbox {
                 () = pause => {}
                 _ = lease.over() => {}
             }
-            own.look_again(&pair);
+            own.problems.may_have_changed();
         })
-    }
-
-    /// Reads the first message of `pair` again. An operator may have dropped the failing message, and then nothing in
-    /// the index of times leads to the messages behind it.
-    fn look_again(&self, pair: &Pair) {
-        self.note_pair(pair.clone());
-        self.problems.may_have_changed();
     }
 
     /// Shows or ends the problem of a full backlog, now that `pair` was found to have `backlog` messages.
