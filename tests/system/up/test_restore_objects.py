@@ -200,3 +200,25 @@ def test_x8_the_recipes_of_the_manual_work(units, server, folder):
     units.sql("UPDATE leasehold_objects.objects SET changed_at = '2027-01-31 14:10Z' WHERE key = 'real'")
     follow("Repair damaged objects", COPY_URL=copy)
     assert units.sql("SELECT balance FROM balances WHERE account = 'real'") == "8"
+
+
+def test_the_manuals_whole_dump_restores_objects_and_their_rows_as_of_one_moment(units, server):
+    def follow(pattern, url):
+        [command] = re.findall(f"`({pattern})`", (ROOT / "docs/operate/backup.md").read_text())
+        script = command.replace("=URL", '="$DATABASE_URL"')
+        run("env", f"PATH={PROGRAMS}:/usr/bin:/bin", f"DATABASE_URL={url}", "bash", "-c", script, cwd=units.folder)
+
+    units.sql("CREATE TABLE balances (account text PRIMARY KEY, balance bigint NOT NULL)")
+    unit = units.up("a", *ACCOUNTS).await_ready()
+    assert call(unit.public, "POST /accounts/ann").value == 1
+    follow(r"pg_dump [^`]*all\.dump[^`]*", units.store)
+    assert call(unit.public, "POST /accounts/ann").value == 2
+    units.stop("a")
+
+    units.store = postgres_url(server.port, server.create_database())
+    follow(r"pg_restore [^`]*all\.dump", units.store)
+    assert units.sql("SELECT * FROM balances") == "ann|1"
+
+    restored = units.up("b", *ACCOUNTS).await_ready()
+    assert call(restored.public, "POST /accounts/ann").value == 2
+    assert units.sql("SELECT * FROM balances") == "ann|2"
