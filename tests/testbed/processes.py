@@ -19,12 +19,22 @@ from testbed.waiting import PATIENCE, wait_for
 LOG_TAIL_CHARACTERS = 2000
 
 
+def read_of_threads(pid: int, name: str) -> list[str]:
+    """The file `name` of each thread in /proc. The process and its threads may end at any moment."""
+    try:
+        threads = list(Path(f"/proc/{pid}/task").iterdir())
+    except (FileNotFoundError, ProcessLookupError):
+        return []
+
+    texts = []
+    for thread in threads:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            texts.append((thread / name).read_text())
+    return texts
+
+
 def children(pid: int) -> list[int]:
-    found: list[int] = []
-    for file in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended since.
-            found += map(int, file.read_text().split())
-    return found
+    return [int(child) for text in read_of_threads(pid, "children") for child in text.split()]
 
 
 def descendants(pid: int) -> list[int]:
@@ -54,11 +64,7 @@ class Process:
 
     def thread_states(self) -> set[str]:
         """The letters that `ps` shows."""
-        states = set()
-        for stat in Path(f"/proc/{self.pid}/task").glob("*/stat"):
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended since.
-                states.add(stat.read_text().rpartition(") ")[2][0])
-        return states
+        return {stat.rpartition(") ")[2][0] for stat in read_of_threads(self.pid, "stat")}
 
     def freeze(self, pause: float | None = None) -> float:
         """Returns the time once every thread has stopped. A signal does not wait for that."""
