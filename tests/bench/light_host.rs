@@ -14,10 +14,11 @@ use leasehold_model::holder::{
     Attempt, Effect, Event, Holder, Identity, Life, Note, Purpose, Request, Settings, Token,
 };
 use leasehold_model::message::Push;
+use leasehold_model::program::Program;
 use leasehold_model::progress::Progress;
 use leasehold_model::protocol::{Grant, Registration};
 use leasehold_model::quota::QuotaReport;
-use leasehold_model::{Address, ClusterName, ExecutorName, ManagerId, Tick};
+use leasehold_model::{Address, ClusterName, ExecutorName, ManagerId, Tick, Version};
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::witness::Witnesses;
 use std::collections::{BTreeMap, VecDeque};
@@ -96,7 +97,7 @@ impl LightHost {
             weight: Default::default(),
             shard_count: None,
             oplog_store: None,
-            program: Default::default(),
+            program: Program::new(None, Some(Version::new(env!("CARGO_PKG_VERSION"))?)),
         };
         let (core, timers) = (Holder::new(settings, identity, fresh_follower()), BTreeMap::new());
         let (witnesses, witness_calls) = (manager.witnesses(), FuturesUnordered::new());
