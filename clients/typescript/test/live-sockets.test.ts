@@ -502,10 +502,11 @@ for (const goesOn of [true, false]) {
     const reply = (line: object) => holder.send(line, holder.objects.socket);
     await take().then(() => reply(holder.greeting));
 
-    const heard: unknown[] = [];
-    const connect = () =>
-      rooms.accept("a", { send: (data) => heard.push(data), close: (code) => heard.push(code) }, "");
-    const ann = connect();
+    // Only each connection's own order is promised.
+    const heard = { ann: [] as unknown[], bob: [] as unknown[] };
+    const connect = (own: unknown[]) =>
+      rooms.accept("a", { send: (data) => own.push(data), close: (code) => own.push(code) }, "");
+    const ann = connect(heard.ann);
     ann.receive("+1");
     reply({ type: "object", version: 0, to: (await take()).line });
     const commit = await take();
@@ -515,14 +516,14 @@ for (const goesOn of [true, false]) {
     const now = performance.now.bind(performance);
     t.mock.method(performance, "now", () => now() + LONG_MS);
     ann.receive("echo");
-    connect().receive("new");
+    connect(heard.bob).receive("new");
     reply({ type: "committed", version: 1, to: commit.line });
     await holder.line("claim", ({ resume }) => resume).then(turns);
-    assert.deepEqual(heard, []);
+    assert.deepEqual(heard, { ann: [], bob: [] });
 
     await holder.answer({ own: { 0: 7 }, resumed: goesOn ? [0] : [] });
-    const expected = goesOn ? ["+1", "echo", "new"] : [1012, 1012];
-    await until(() => heard.length === expected.length);
+    const expected = goesOn ? { ann: ["+1", "echo"], bob: ["new"] } : { ann: [1012], bob: [1012] };
+    await until(() => heard.ann.length >= expected.ann.length && heard.bob.length >= expected.bob.length);
     assert.deepEqual(heard, expected);
   });
 }
