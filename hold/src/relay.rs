@@ -75,6 +75,7 @@ impl Relay {
 
 impl Handler for Relay {
     type State = State;
+    const MAY_BLOCK: bool = false;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<State, Refusal> {
         let delegation = lease.delegate().ok_or_else(|| Refusal::elsewhere("the lease is over"))?;

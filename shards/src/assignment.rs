@@ -121,7 +121,7 @@ impl Assignment {
         prepared: Option<Promised<H::State>>,
     ) -> (impl Future<Output = ()>, AbortHandle) {
         let (serving, abort) = abortable(Arc::clone(self).serve(Arc::clone(host), prepared).in_current_span());
-        let serving = isolate::spawn(&host.runtime, serving);
+        let serving = isolate::spawn(host, serving);
         let lease = &self.lease;
 
         let ended = async move {
@@ -207,7 +207,7 @@ impl Assignment {
                 tracing::debug!(%why, "shard lost");
                 let service = Arc::clone(host);
                 let on_lost = async move { service.handler.on_lost(&lease, why).await };
-                if let Err(error) = isolate::spawn(&host.runtime, on_lost.in_current_span()).await {
+                if let Err(error) = isolate::spawn(host, on_lost.in_current_span()).await {
                     tracing::error!(%error, "on_lost did not finish");
                 }
             }

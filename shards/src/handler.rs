@@ -14,6 +14,11 @@ pub trait Handler: Send + Sync + 'static {
     /// What you keep in memory for one shard. A later assignment never sees it.
     type State: Send + Sync + 'static;
 
+    /// Leasehold's own handlers never block, so they need no blocking pool. A thousand shards that arrive at once would
+    /// start about a hundred of its threads.
+    #[doc(hidden)]
+    const MAY_BLOCK: bool = true;
+
     /// The shard is yours: record the epoch in your storage, then load the state. Calls are admitted once this returns.
     ///
     /// It may take longer than a lease. The future is dropped if the shard moves or is lost meanwhile.
@@ -80,6 +85,7 @@ pub trait Handler: Send + Sync + 'static {
 /// For a service that keeps nothing for a shard, such as one that uses only `leasehold-objects`.
 impl Handler for () {
     type State = ();
+    const MAY_BLOCK: bool = false;
 
     async fn on_assigned(&self, _: &Lease) -> Result<(), Refusal> {
         Ok(())

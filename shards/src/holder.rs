@@ -258,7 +258,7 @@ async fn stop_when_leaving<H: Handler>(
     tokio::select! {
         _ = member.leaving.wait() => {}
         // Sampling ends early only if the service's runtime has shut down. Then no callback can run.
-        _ = isolate::spawn(&host.runtime, sample(Arc::clone(host))) => {}
+        _ = isolate::spawn(host, sample(Arc::clone(host))) => {}
     }
     if let Some(file) = identity_file {
         file.mark_leaving();

@@ -3,11 +3,11 @@
 //! A callback may block its thread. As an ordinary task it would then hold up a worker of the runtime, and the tasks
 //! queued there. So each poll of it runs on the blocking pool.
 
-use crate::scope;
+use crate::host::Host;
+use crate::{Handler, scope};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::{JoinError, spawn_blocking};
 
@@ -20,17 +20,22 @@ impl Wake for Woken {
     }
 }
 
-/// Spawns `work` on `runtime`, with each poll on the blocking pool (E7). It takes a thread only while it is being
-/// polled.
+/// Spawns `work` on the service's runtime. If the handler may block, each poll runs on the blocking pool (E7), and takes a
+/// thread only while it lasts.
 ///
 /// The result is an error if `work` panicked or the runtime shut down. Dropping the returned future does not stop `work`.
-pub(crate) fn spawn<F>(runtime: &Handle, work: F) -> impl Future<Output = Result<F::Output, JoinError>> + use<F>
+pub(crate) fn spawn<H, F>(host: &Host<H>, work: F) -> impl Future<Output = Result<F::Output, JoinError>> + use<H, F>
 where
+    H: Handler,
     F: Future<Output: Send> + Send + 'static,
 {
     // The work belongs to no request, so it gets no scope.
     let mut work = Box::pin(scope::CURRENT.scope(None, work));
-    let task = runtime.spawn(async move {
+    let task = host.runtime.spawn(async move {
+        if !H::MAY_BLOCK {
+            return Ok(work.await);
+        }
+
         let woken = Arc::new(Woken(Notify::new()));
         loop {
             let waker = Waker::from(Arc::clone(&woken));

@@ -103,7 +103,7 @@ impl<H: Handler> Host<H> {
 
         let span = tracing::warn_span!("preparation", executor = %self.member.identity.name, shard = shard.0);
         let job = Arc::clone(self).run_job(shard, Arc::clone(&outcome), asked);
-        let ended = isolate::spawn(&self.runtime, job.instrument(span.clone()));
+        let ended = isolate::spawn(self, job.instrument(span.clone()));
 
         // A job that panics cannot record its own outcome.
         let host = Arc::downgrade(self);

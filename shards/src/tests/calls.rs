@@ -3,7 +3,9 @@
 use super::service::{FOREVER, SECOND, Service, Step};
 use crate::testkit::TestShards;
 use crate::{Handler, Lease, Lost, Over, Refusal, lock};
-use std::sync::{Mutex, mpsc};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use tokio::runtime::Builder;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -78,6 +80,23 @@ async fn a_callback_that_blocks_its_thread_costs_its_own_shard_the_grace() {
     assert_eq!(blocked.unwrap_err(), Over::Lost(Lost::GraceOver));
     test.assign(0).await.unwrap();
     release.send(()).unwrap();
+}
+
+#[test]
+fn a_service_without_a_handler_gets_and_hands_over_shards_without_a_new_thread() {
+    let threads = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&threads);
+    let count = move || {
+        counted.fetch_add(1, Ordering::Relaxed);
+    };
+    let runtime = Builder::new_current_thread().enable_all().on_thread_start(count).build().unwrap();
+
+    runtime.block_on(async {
+        let test = TestShards::new((), 1);
+        test.assign(0).await.unwrap();
+        assert_eq!(test.revoke(0).await, Over::HandedOver);
+    });
+    assert_eq!(threads.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test(start_paused = true)]
