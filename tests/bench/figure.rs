@@ -142,7 +142,7 @@ pub const FIGURES: &[Figure] = &[
     figure!("warm_handover_ms", "ms", Bound::AtMost(50.0), library::warm_handover),
     figure!("reserve_ns", "ns", Bound::AtMost(240.0), quotas::reserve).aiming_at(100.0),
     figure!("reserve_two_threads", "ns", Bound::RatioAtMost(1.5), quotas::reserve_on_two_threads),
-    figure!("quota_calls_per_1000", "calls", Bound::AtMost(20.0), quotas::calls),
+    figure!("quota_calls_per_1000", "calls", Bound::AtMost(9.0), quotas::calls),
     figure!("quota_use_of_limit", "served/allowed", Bound::AtLeast(0.9), quotas::use_of_limit).aiming_at(0.95),
     figure!("quota_quietest_refused", "refusals/call", Bound::AtMost(0.02), quotas::quietest_refused),
     figure!("quota_writes_per_steady_renewal", "writes/renewal", Bound::AtMost(0.0), quotas::steady_writes),

@@ -1,6 +1,4 @@
 //! Quotas through `leasehold-shards`, against a manager with SQLite on a disk, over gRPC on the loopback.
-//!
-//! The lease is 3 s, the shortest profile, so regular renewals weigh the most.
 
 use crate::admission::{cost, two_threads_against_one};
 use crate::cluster::{Manager, folder};
@@ -144,13 +142,19 @@ pub async fn reserve_on_two_threads() -> Result<Measured> {
     worst_kind(|quotas, name| futures::executor::block_on(two_threads_against_one(|| reservations(quotas, name)))).await
 }
 
-/// `quota_calls_per_1000`, from a cold start and with regular renewals. The baseline is one call for each reservation.
+/// `quota_calls_per_1000`, from a cold start: the renewals beyond those that an idle cluster sends in the same time. The
+/// baseline is one call for each reservation.
 pub async fn calls() -> Result<Measured> {
-    let cluster = Cluster::start(LOADS.len(), &[per_second(RATE)], WhenExhausted::Wait).await?;
-    let before = cluster.renewals()?;
-    let reservations: f64 = cluster.offer(SPAN).await?.iter().map(|(calls, _)| calls).sum();
-    let value = (cluster.renewals()? - before) * 1000.0 / reservations;
-    cluster.stop().await?;
+    let limits = [per_second(RATE)];
+    let idle = Cluster::start(LOADS.len(), &limits, WhenExhausted::Wait).await?;
+    let busy = Cluster::start(LOADS.len(), &limits, WhenExhausted::Wait).await?;
+    let extra_renewals = || Result::Ok(busy.renewals()? - idle.renewals()?);
+
+    let before = extra_renewals()?;
+    let reservations: f64 = busy.offer(SPAN).await?.iter().map(|(calls, _)| calls).sum();
+    let value = (extra_renewals()? - before) * 1000.0 / reservations;
+    idle.stop().await?;
+    busy.stop().await?;
     Ok(Measured { value, baseline: 1000.0 })
 }
 
