@@ -170,8 +170,10 @@ run_cargo_with_tools() {
 
 # run_cargo [VARIABLE=VALUE...]. Another Rust may be slightly older than rust-version: distributions lag behind.
 run_cargo() {
-  # Without these two settings, the binaries alone exceed the image's limit. The last crate sets the level for the whole program.
+  # These settings keep the image within its limit. The last crate sets the level of the link-time optimisation.
+  # The stores are the largest of the other crates, and mostly wait for a database.
   env PATH="${rust:+$rust/bin:}$PATH" "$@" "${CARGO:-cargo}" build --locked --profile "$profile" --bins --target "$target" \
     --config 'profile.shipped.lto="fat"' --config 'profile.shipped.package.leasehold.opt-level="s"' \
+    --config 'profile.shipped.package.leasehold-persistence.opt-level="s"' \
     ${rust:+--ignore-rust-version}
 }
