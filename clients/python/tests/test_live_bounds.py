@@ -87,19 +87,46 @@ async def n6_a_reader_without_progress_is_closed_but_a_large_message_gets_more_t
         routes[0].cancel()
 
 
+class Leaving(Flood):
+    """A client that has sent 200 messages, and closed its socket."""
+
+    async def receive(self):
+        await super().receive()
+        return self.message if self.count <= 200 else None
+
+    async def send(self, data):
+        raise BrokenPipeError
+
+
 async def n5_messages_that_arrived_before_a_write_found_the_socket_closed_are_handled():
-    class Leaving(Flood):
-        async def receive(self):
-            await super().receive()
-            return self.message if self.count <= 200 else None
-
-        async def send(self, data):
-            raise BrokenPipeError
-
     async with boards(idle=0) as world:
         await world.live.accept("a", Leaving("x" * 10_000), "ann")
         await until(lambda: "end" in world.marks)
         assert len(world.database.notes()) == 200
+
+
+async def n5_a_busy_event_loop_still_handles_the_last_messages_of_a_closed_socket(monkeypatch):
+    class LeavingSlowly(Leaving):
+        async def receive(self):
+            time.sleep(0.002)  # noqa: ASYNC251 - the test blocks the event loop on purpose
+            return await super().receive()
+
+    monkeypatch.setattr(pump, "LAST_MOMENT_S", 0.02)
+    async with boards(idle=0) as world:
+        await world.live.accept("a", LeavingSlowly("x"), "ann")
+        await until(lambda: "end" in world.marks)
+        assert len(world.database.notes()) == 200
+
+
+async def n5_a_socket_that_is_silent_after_a_failed_write_ends_its_route(monkeypatch):
+    class Silent(Leaving):
+        async def receive(self):
+            return await super().receive() or await forever()
+
+    monkeypatch.setattr(pump, "LAST_MOMENT_S", 0.02)
+    async with boards(idle=0) as world:
+        await world.live.accept("a", Silent("x"), "ann")
+        await until(lambda: "disconnect ann" in world.marks)
 
 
 async def n6_messages_count_in_the_load_of_their_shard():

@@ -29,7 +29,7 @@ WRITE_S = 30.0
 MIN_BYTES_PER_S = 16 * 1024
 # Moving a timer costs a fifth of a write, so a time limit that is off by less than this stays.
 LIMIT_TOLERANCE_S = 0.01
-# How long a closed socket may hold up a hand-over, and how long a broken one is read for its last messages.
+# How long a closed socket may hold up a hand-over, and how long a broken one is awaited for its next message.
 LAST_MOMENT_S = 1.0
 
 
@@ -48,6 +48,7 @@ class Pump:
 
         self.inbox: deque[tuple[Data, int]] = deque()
         self._inbox_bytes = 0
+        self._input_count = 0
         # Whether further messages may join the inbox. Otherwise they are read and dropped.
         self.takes_input = True
         # Whether a message beyond the limit has followed those in the inbox.
@@ -162,6 +163,7 @@ class Pump:
         else:
             self.inbox.append((data, size))
             self._inbox_bytes += size
+            self._input_count += 1
             self.changes.notify()
 
     def _is_inbox_full(self) -> bool:
@@ -178,8 +180,9 @@ class Pump:
         """A write may find the socket closed before the client's last messages are read. Those still count."""
         while not reader.done():
             began = now()
+            count = self._input_count
             await asyncio.wait([reader], timeout=LAST_MOMENT_S)
-            if self.paused_until <= began:
+            if self._input_count == count and self.paused_until <= began:
                 return
 
     async def _write_all(self) -> None:
