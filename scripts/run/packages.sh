@@ -43,8 +43,9 @@ trial-python-newest() { ## the Python package's unit tests on Python 3.14, which
 trial-node() { ## the unit tests of the TypeScript package; part of `make test`
   [[ -n $BIN ]] || step-build-tests
   scripts/node-env.sh
+  # The limit ends a file that hangs. On a busy machine, the slowest file takes over five minutes.
   LEASEHOLD_EXECUTOR=$(realpath "$BINARIES/shard-executor") \
-    $NODE_TEST --test-timeout=300000 clients/typescript/build/test/*.test.js
+    $NODE_TEST --test-timeout=900000 clients/typescript/build/test/*.test.js
 }
 
 # Prints the executable of the unit tests of leasehold-objects. These are the flags of step-build-tests, so it is built once.

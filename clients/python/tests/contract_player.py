@@ -12,12 +12,14 @@ from contract_tables import DDL, Broken
 from leasehold import LeaseholdError
 from leasehold.testkit import TestShards
 from simulated_clock import simulate_time
-from support import PATIENCE_S, until
+from support import until
 
 Json = dict[str, Any]
 
 # How long a step of a scenario with a pace may wait.
 PACED_STEP_S = 20
+# How long a step may take in real time. One runs 1,100 timers, which a busy machine needs a minute for.
+REAL_STEP_S = 300
 
 
 async def take(reader, count):
@@ -158,7 +160,7 @@ class Player:
         passing_s = step.get("pass", 0) / 1000
         if self._pace_ms is not None:
             return PACED_STEP_S + passing_s
-        return STEP_S + passing_s if self._is_live else 2 * PATIENCE_S
+        return STEP_S + passing_s if self._is_live else REAL_STEP_S
 
     async def _keep_pace(self) -> None:
         if self._pace_ms is not None:
@@ -175,7 +177,8 @@ async def playing(scenario: Json, monkeypatch: pytest.MonkeyPatch, log: Any, *, 
         simulate_time(monkeypatch)
 
     boxes = Boxes(scenario.get("on_alarm", []), scenario.get("tables", []))
-    test = TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True, ddl=DDL if "tables" in scenario else "")
+    ddl = DDL if "tables" in scenario else ""
+    test = TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True, ddl=ddl, timeout=REAL_STEP_S)
     rooms = Rooms(test, boxes, scenario.get("live", {}), log)
     async with test, aclosing(rooms):
         await test.assign(0)
