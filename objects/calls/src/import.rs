@@ -41,6 +41,10 @@ impl Expected {
         Self { version, stamp: Some(stamp.to_string()) }
     }
 
+    pub(crate) const fn is_absent(&self) -> bool {
+        self.version == 0
+    }
+
     pub(crate) fn fits(&self, row: &Row) -> bool {
         *self == Self::new(row.version, row.state.clone(), row.alarm)
     }

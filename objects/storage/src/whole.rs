@@ -3,12 +3,13 @@
 use crate::draft::{NewOutput, Outgoing, TaskId, random_id};
 use crate::entries::{Collection, EntryChanges, Logs, Place};
 use crate::limits::{self, MAX_KEY_BYTES, MAX_LOGS, MAX_STATE_BYTES, MAX_VALUE_BYTES};
-use crate::{Encoded, Error, ObjectId, Storage, StoreError};
+use crate::{Encoded, Error, ObjectId, Row, Stamp, Storage, StoreError};
 use leasehold_persistence::objects::effects::Effects;
 use leasehold_persistence::objects::outputs;
 pub use leasehold_persistence::objects::whole::{Content, Entry, Head, Piece, Stage, Staged, TEXTS, Timer};
 use leasehold_shards::Lease;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The timers and tasks of one imported object. One commit stores them all.
 pub const MAX_TIMERS: usize = 100_000;
@@ -128,8 +129,14 @@ fn unavailable(error: StoreError) -> Error {
     Error::StoreUnavailable(format!("the parts of an import: {error}"))
 }
 
-/// Each of these methods makes one attempt, and may be repeated.
+/// None of these methods makes more than one attempt, and each may be repeated.
 impl Storage {
+    /// What a load gives for an object that is not stored. A commit that begins on it is refused if the object is stored.
+    pub fn absent_row(self: &Arc<Self>, lease: &Lease) -> Row {
+        let stamp = Stamp::of(&Row::default(), self.shard(lease).generation());
+        Row { stamp: Some(stamp), ..Row::default() }
+    }
+
     /// Stores `entries` as the part `number` of `stage`, in the partition of the shard that `lease` is for.
     pub async fn stage(&self, lease: &Lease, stage: Stage, number: u32, entries: &[Entry]) -> Result<(), Error> {
         match self.partition(lease.shard()).store.stage(&self.namespace, stage, number, entries).await {

@@ -118,6 +118,17 @@ def test_x8_a_turn_that_commits_while_the_import_waits_for_the_key_wins(shared: 
     assert (turn.getresponse().status, operator.exit_code(), shared.room(key)) == (200, FAILED, Row(2, 2))
 
 
+def test_x8_an_object_that_is_created_after_the_preview_is_served_as_it_is(shared: Cluster) -> None:
+    key = shared.key()
+    operator = begin(shared, "import", save(shared, text_of([room(key, 9)])), "--replace")
+    await_question(operator)
+
+    shared.owner.run(key, ["add", 1])
+    assert agree(operator) == FAILED
+    assert shared.spare.follow(key).line() == {"n": 1}
+    assert (shared.owner.run(key, ["add", 1]), shared.room(key)) == ([2], Row(2, 2))
+
+
 @in_python
 def test_x8_the_largest_state_and_entries_and_many_timers_arrive_whole(shared: Cluster) -> None:
     key, at = shared.key(), time_text(now_ms() + HOUR_MS)

@@ -24,6 +24,14 @@ fn damaged(why: serde_json::Error) -> Error {
     Error::InvalidField(format!("import: {why}"))
 }
 
+/// How an import has ended in its object's turn.
+pub(super) struct Tried {
+    /// The object's row before the import.
+    pub row: Row,
+    /// The result of [`Owner::replace`].
+    pub replaced: Result<Option<Row>, Error>,
+}
+
 impl Owner {
     pub(super) async fn stage(&self, lease: &Lease, Part { stage, number, content }: Part) -> Result<(), Error> {
         check_expiry(stage)?;
@@ -41,9 +49,36 @@ impl Owner {
         self.storage.stage(lease, stage, number, &entries).await
     }
 
+    /// Tries to store the imported object. Call it in the object's turn. It fails only if the row cannot be loaded.
+    pub(super) async fn try_import(
+        &self,
+        calls: &Calls,
+        lease: &Lease,
+        id: &ObjectId,
+        import: &Import,
+        deadline: Instant,
+    ) -> Result<Tried, Error> {
+        if !import.expected.is_absent() {
+            let row = self.storage.load(lease, id, deadline).await?;
+            let replaced = self.replace(calls, lease, (id, &row), import, deadline).await;
+            return Ok(Tried { row, replaced });
+        }
+
+        // The commit that creates an object also checks that it has no row. So the row is loaded only after a refusal.
+        let absent = self.storage.absent_row(lease);
+        let replaced = self.replace(calls, lease, (id, &absent), import, deadline).await;
+        if matches!(replaced, Ok(Some(_)) | Err(Error::OutcomeUnknown(_))) {
+            return Ok(Tried { row: absent, replaced });
+        }
+
+        let row = self.storage.load(lease, id, self.storage.deadline()).await?;
+        let replaced = if import.expected.fits(&row) { replaced } else { Ok(None) };
+        Ok(Tried { row, replaced })
+    }
+
     /// Replaces `row` by the imported object, and returns the new row. `None` if `row` is not the one that the operator
-    /// has seen (X8). Call it in the object's turn.
-    pub(super) async fn replace(
+    /// has seen (X8).
+    async fn replace(
         &self,
         calls: &Calls,
         lease: &Lease,

@@ -4,6 +4,7 @@
 //! become stale. The application only waits for that turn, and then calls back into [`Owner::carry_out`]. The result is
 //! recorded here, so the operator's answer does not depend on what the application reports.
 
+use super::imports::Tried;
 use super::runs::Completion;
 use super::{Owner, Run};
 use crate::import::Import;
@@ -180,9 +181,8 @@ impl Owner {
             return changed.map(|(_, row)| Operated { row, is_replaced: false });
         };
 
-        let row = self.storage.load(lease, id, deadline).await;
-        let row = row.inspect_err(|error| drop(progress.ended.set(Err(error.clone()))))?;
-        let replaced = self.replace(calls, lease, (id, &row), import, deadline).await;
+        let tried = self.try_import(calls, lease, id, import, deadline).await;
+        let Tried { row, replaced } = tried.inspect_err(|error| drop(progress.ended.set(Err(error.clone()))))?;
         progress.ended.get_or_init(|| replaced.clone().map(|new| new.is_some()));
 
         match replaced {

@@ -53,7 +53,7 @@ pub(super) struct ApplyArgs {
     #[arg(long)]
     unchecked: bool,
     /// How many objects are stored at a time
-    #[arg(long, value_name = "N", default_value = "128", value_parser = number(1_usize, 1024))]
+    #[arg(long, value_name = "N", default_value = "256", value_parser = number(1_usize, 1024))]
     concurrency: usize,
     #[command(flatten)]
     https: HttpsArgs,
