@@ -4,6 +4,7 @@ mod calls;
 mod cluster;
 mod constants;
 mod contract;
+mod copies;
 mod crashes;
 mod deadlines;
 mod declared;

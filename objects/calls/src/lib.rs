@@ -63,7 +63,7 @@ use futures::FutureExt;
 use http::StatusCode;
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Encoded, Error, ObjectId, Stamp, Storage, unix_ms};
-use leasehold_persistence::objects::effects::Expiry;
+use leasehold_persistence::objects::effects::{Expiry, Witness};
 use leasehold_shards::Lease;
 use metrics::Metrics;
 use outbox::Outbox;
@@ -238,15 +238,18 @@ impl Calls {
         self.owner.runs.complete(&mut commit, runs, &mut effects, self.storage.now_ms())?;
         effects.outcomes.extend(fingerprint.map(|it| it.0));
 
-        // A commit stores a *receipt*, a row that can be looked up if the commit gets no answer. A call's outcome can
-        // serve as that receipt, provided that it does not expire before the lookup.
+        // A commit that saves needs no receipt if it has another witness. An outcome must not expire before its lookup.
         if matches!(commit.change, Change::Save { .. }) {
             let needed_until = unix_ms(SystemTime::now() + self.storage.timeout() + wire::CLOCK_MARGIN / 2);
             let lasts = |expiry| match expiry {
                 Expiry::At(time) => time >= needed_until,
                 Expiry::After(ms) => ms >= effects.receipt_kept_ms,
             };
-            effects.receipt_outcome = effects.outcomes.last().filter(|it| lasts(it.expiry)).map(|it| it.id.clone());
+            if let Some(outcome) = effects.outcomes.last().filter(|it| lasts(it.expiry)) {
+                effects.witness = Witness::Outcome(outcome.id.clone());
+            } else if let Some(message) = effects.consumes.first() {
+                effects.witness = Witness::Consumed(*message);
+            }
         }
 
         Ok(Commit { effects: Some(Arc::new(effects)), ..commit })

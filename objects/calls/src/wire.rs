@@ -16,6 +16,7 @@ use leasehold_objects_storage::entries::{Listing, Range};
 use leasehold_objects_storage::error::Facts;
 use leasehold_objects_storage::tables::{TableName, Violation};
 use leasehold_objects_storage::{Encoded, Error, ErrorReport, ObjectId, TaskId, unix_ms};
+use leasehold_persistence::objects::messages::{Message, NewMessage, Pair};
 use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::TaskChange;
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,9 @@ pub(crate) struct Request {
     /// For a delivery: the shard that has the message's row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender_shard: Option<u32>,
+    /// For the first attempt to deliver a new message: what its row has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<Box<MessageCopy>>,
     /// Set if the caller is a task. The owner then measures the method's time, and keeps it under this random number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<u64>,
@@ -106,7 +110,7 @@ pub(crate) enum Wants {
         attempt: AttemptId,
         remainder: Remainder,
     },
-    /// Runs the message with this id, which the owner reads from the database.
+    /// Runs the message with this id. Without [`Request::copy`], the owner reads it from the database.
     Delivery(i64),
     /// Fetches the response that a bundle has left for later under this number. See [`Response::later`].
     Collect(u64),
@@ -149,6 +153,31 @@ pub(crate) enum Wants {
         /// `true` ends the pauses of that executor's failing messages. `false` ends the pause of the circuit breaker.
         messages: bool,
     },
+}
+
+/// A message as its sender has stored it. The request names its receiver.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct MessageCopy {
+    from_kind: Arc<str>,
+    from_key: Arc<str>,
+    method: Arc<str>,
+    args: Arc<str>,
+    due: i64,
+    trace: Option<Arc<str>>,
+}
+
+impl MessageCopy {
+    pub fn of(from: &ObjectId, message: &NewMessage) -> Self {
+        let NewMessage { method, args, due, trace, .. } = message.clone();
+        Self { from_kind: from.kind.clone(), from_key: from.key.clone(), method, args, due, trace }
+    }
+
+    /// The message as a read of its row would give it.
+    pub fn into_message(self, sender_shard: u32, to: ObjectId) -> Message {
+        let Self { from_kind, from_key, method, args, due, trace } = self;
+        let pair = Pair { shard: sender_shard, from: ObjectId { kind: from_kind, key: from_key }, to };
+        Message { pair, method, args: Ok(args), due, is_timer: false, name: None, trace, marks: 0 }
+    }
 }
 
 /// A [`Subject`] as it travels. Blocks and live steps travel as methods, with a prefix that no method's name can have.
@@ -438,6 +467,7 @@ impl Request {
             wants,
             successors: None,
             sender_shard: None,
+            copy: None,
             timing: None,
             takes_evidence: false,
         }

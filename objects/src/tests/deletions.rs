@@ -62,6 +62,38 @@ async fn a5_a_deletion_is_remembered_only_while_an_older_timer_waits_in_any_part
 }
 
 #[tokio::test(start_paused = true)]
+async fn a5_a_deletion_is_noticed_after_an_earlier_delivery_has_found_none() {
+    let cluster = Cluster::start(&Service::new(|_| methods())).await;
+    let client = cluster.executors[0].store.client();
+    for seconds in [1, 10] {
+        client.call(PLAN, "sender", ("a".to_owned(), seconds)).await.unwrap();
+    }
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(client.at(COUNTS, "a").read().await.unwrap(), 1);
+
+    client.call(DELETE, "a", ()).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(client.at(COUNTS, "a").read().await.unwrap(), 0);
+    assert_eq!(count_memos(&cluster.service, Sort::KeptMessage), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a5_deliveries_to_other_objects_of_its_shard_do_not_hide_a_deletion() {
+    let cluster = Cluster::start(&Service::new(|_| methods())).await;
+    let client = cluster.executors[0].store.client();
+    client.call(PLAN, "sender", ("a".to_owned(), 10)).await.unwrap();
+    client.call(ADD, "a", ()).await.unwrap();
+    client.call(DELETE, "a", ()).await.unwrap();
+    for other in 0..100 {
+        client.call(PLAN, "sender", (other.to_string(), 1)).await.unwrap();
+    }
+
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(client.at(COUNTS, "a").read().await.unwrap(), 0);
+    assert_eq!(count_memos(&cluster.service, Sort::KeptMessage), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a5_a_deleted_document_is_remembered_until_it_is_created() {
     let cluster = Cluster::start(&Service::new(|_| methods())).await;
     let store = &cluster.executors[0].store;

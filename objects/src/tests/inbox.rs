@@ -37,7 +37,7 @@ async fn d3_an_id_is_kept_while_an_earlier_delivery_can_still_commit() {
         max_backlog: 1,
     };
     sender.commit(&sending, &commit(&to, |it| it.sends.push(sent)), sender.deadline()).await.unwrap();
-    let receive = async || receiver.receive((&receiving, &to), (0, 7), 0).await.unwrap().remove(0).0;
+    let receive = async || receiver.receive((&receiving, &to), (0, 7), None, 0).await.unwrap().remove(0).0;
     let (quick, slow) = (receive().await, receive().await);
     let late = commit(&to, move |it| slow.add_to(it));
 

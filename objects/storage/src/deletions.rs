@@ -14,6 +14,7 @@
 use crate::batches::{Answers, Call};
 use crate::memos::fingerprint;
 use crate::messages::unavailable;
+use crate::request::Request;
 use crate::sweeps::{SWEEP_EVERY, SWEPT_AT_ONCE};
 use crate::{Change, Commit, Error, ObjectId, Storage, StoreError, lock};
 use leasehold_persistence::objects::ObjectStore;
@@ -22,7 +23,8 @@ use leasehold_persistence::objects::messages::{Envelope, EnvelopeRead, MessageId
 use leasehold_persistence::queue::KeyHash;
 use leasehold_shards::Lease;
 use std::collections::HashMap;
-use std::sync::{Arc, Once};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Once};
 use tokio::time::{Instant, sleep};
 
 /// The most deletions for which the messages are read at one time.
@@ -32,6 +34,45 @@ const PAUSE_FACTOR: u32 = 10;
 
 /// The memos of deletions, by the fingerprints of their objects.
 type Deletions = HashMap<Arc<str>, Memo>;
+
+/// The fingerprints of a shard that are known to have no memo of a deletion, so that their deliveries need no read.
+///
+/// A read finds the next memo from a fingerprint on. If it finds none, no higher fingerprint has one either. So in a shard
+/// without deletions, a few reads cover nearly all objects. Only the owner's commits add memos, so that knowledge holds
+/// for the rest of its [`Period`].
+#[derive(Default)]
+pub(super) struct Undeleted {
+    /// How many deleting commits have ended.
+    deletions: AtomicU64,
+    /// A fingerprint from which on there is no memo, and the period in which that was read.
+    from: Mutex<Option<(Period, String)>>,
+}
+
+/// A time in which a shard keeps its fence, and no deleting commit ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Period {
+    generation: u64,
+    deletions: u64,
+}
+
+impl Undeleted {
+    /// Call it when a deleting commit has ended, with any outcome.
+    pub fn note_deletion(&self) {
+        self.deletions.fetch_add(1, Ordering::AcqRel);
+    }
+
+    fn period(&self, generation: u64) -> Period {
+        Period { generation, deletions: self.deletions.load(Ordering::Acquire) }
+    }
+
+    fn contains(&self, now: Period, fingerprint: &str) -> bool {
+        lock(&self.from).as_ref().is_some_and(|(period, from)| *period == now && from.as_str() <= fingerprint)
+    }
+
+    fn note_none_from(&self, period: Period, fingerprint: String) {
+        *lock(&self.from) = Some((period, fingerprint));
+    }
+}
 
 impl Call for EnvelopeRead {
     type Answer = Vec<Envelope>;
@@ -106,7 +147,22 @@ impl Storage {
 
     /// When the object was last deleted, if a message from before that may still wait.
     pub async fn deleted_at(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> Result<Option<StoreTime>, Error> {
-        Ok(self.memo(lease, id, Sort::Deletion, &fingerprint(id)).await?.as_ref().map(time_of))
+        let deadline = self.deadline();
+        let fence = Request::new(self, lease, id, 0, deadline)?.fence().await?;
+
+        let shard = self.shard(lease);
+        let period = shard.undeleted.period(fence.generation);
+        let wanted = fingerprint(id);
+        if shard.undeleted.contains(period, &wanted) {
+            return Ok(None);
+        }
+
+        let next = self.next_memo(lease.shard(), Sort::Deletion, &wanted, deadline).await?;
+        let Some(next) = next else {
+            shard.undeleted.note_none_from(period, wanted);
+            return Ok(None);
+        };
+        Ok((*next.id == wanted).then(|| time_of(&next)))
     }
 
     /// Whether the message `id` is from before a deletion. That also holds for one that is gone, so that it runs nothing.

@@ -150,12 +150,16 @@ impl Storage {
     /// `message` is the sender's shard and the message's id. The result is empty if it has taken effect, or is
     /// cancelled.
     ///
+    /// A `copy` takes the place of the read, unless the row is in another partition. There, only a read after the pin
+    /// keeps the message from taking effect twice.
+    ///
     /// # Errors
     /// The sender must deliver the message again. That also holds for [`acknowledge`](Self::acknowledge).
     pub async fn receive(
         self: &Arc<Self>,
         receiver: (&Lease, &ObjectId),
         message: (u32, MessageId),
+        copy: Option<Box<Message>>,
         successors: u32,
     ) -> Result<Vec<(Incoming, Message)>, Error> {
         let (lease, object) = receiver;
@@ -171,6 +175,12 @@ impl Storage {
             |id| if is_foreign { Incoming::Foreign(self.inbox.pin(received(id))) } else { Incoming::Local(id) };
         let first = incoming(id);
 
+        let message = async {
+            match copy {
+                Some(copy) if !is_foreign => Ok(Some(*copy)),
+                Some(_) | None => self.message(sender_shard, id).await,
+            }
+        };
         let is_in_inbox = async {
             let look_up = || self.inbox.lookups.call(lease.shard(), received(id), Some(lease), self.deadline());
             Ok(is_foreign && look_up().await.map_err(unavailable)?)
@@ -181,7 +191,7 @@ impl Storage {
                 most => Box::pin(self.successors(sender_shard, id, most, incoming)).await,
             }
         };
-        let (message, next, is_in_inbox) = tokio::try_join!(self.message(sender_shard, id), next, is_in_inbox)?;
+        let (message, next, is_in_inbox) = tokio::try_join!(message, next, is_in_inbox)?;
 
         match message.filter(|it| it.pair.to == *object) {
             Some(_) if is_in_inbox => self.acknowledge(&[first]).await.map(|()| Vec::new()),

@@ -1,7 +1,7 @@
 //! Loads and commits objects, so that only the present owner of a shard can change them.
 //!
-//! `leasehold-objects` and the holder (`shard-executor hold`) share this crate. It caches nothing, and is not a public
-//! API.
+//! `leasehold-objects` and the holder (`shard-executor hold`) share this crate. It caches no object, and is not a
+//! public API.
 //!
 //! The database has a *record* of each shard. An owner *acquires* the shard by writing its *fence* there: its epoch,
 //! and a *generation* that rises with each acquisition. Every read and write carries the fence, and the database

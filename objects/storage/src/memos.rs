@@ -12,6 +12,7 @@ use leasehold_persistence::queue::KeyHash;
 use leasehold_shards::Lease;
 use ring::digest::{SHA256, digest};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 impl Call for MemoRead {
     type Answer = Vec<Memo>;
@@ -50,9 +51,21 @@ impl Storage {
         let deadline = self.deadline();
         Request::new(self, lease, object, 0, deadline)?.fence().await?;
 
-        let read = MemoRead { sort, shard: lease.shard(), from: prefix.into(), limit: 1 };
-        let found = self.memos.call(lease.shard(), read, None, deadline).await.map_err(unavailable)?;
-        Ok(found.into_iter().find(|memo| memo.id.starts_with(prefix)))
+        let next = self.next_memo(lease.shard(), sort, prefix, deadline).await?;
+        Ok(next.filter(|memo| memo.id.starts_with(prefix)))
+    }
+
+    /// The first memo in `shard` whose id is `from` or higher. It makes one attempt.
+    pub(crate) async fn next_memo(
+        &self,
+        shard: u32,
+        sort: Sort,
+        from: &str,
+        deadline: Instant,
+    ) -> Result<Option<Memo>, Error> {
+        let read = MemoRead { sort, shard, from: from.into(), limit: 1 };
+        let mut found = self.memos.call(shard, read, None, deadline).await.map_err(unavailable)?;
+        Ok(found.pop())
     }
 
     /// One memo of `sort` from each reachable shard that has any.

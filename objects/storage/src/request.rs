@@ -11,6 +11,7 @@ use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
 use crate::tables::{RowError, Trouble};
 use crate::{Error, error, lock};
 use leasehold_model::backoff::jittered;
+use leasehold_persistence::objects::effects::Witness;
 use leasehold_persistence::objects::entries::{Page, PageRead};
 use leasehold_persistence::objects::{
     Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Stamp, Wanted, Written,
@@ -117,6 +118,10 @@ impl<'a> Request<'a> {
     /// Stores `commit`. Returns the row's new stamp, if the commit has a base.
     pub async fn write(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
         let written = self.keep_writing(commit).await;
+        if commit.change == Change::Delete {
+            self.shard.undeleted.note_deletion();
+        }
+
         // A commit that has waited for a user's table in vain is no sign of an outage.
         if matches!(written, Err(Error::StoreUnavailable(_)))
             && let Some(fault) = self.storage.fault_for(commit)
@@ -226,18 +231,35 @@ impl<'a> Request<'a> {
     ///
     /// `None` if that cannot be found out in time, or somebody else has written the row.
     async fn was_applied(&mut self, commit: &Commit, generation: u64) -> Option<bool> {
-        // A commit with effects stores a receipt, which is looked up like the outcome of a call.
-        if let Some(effects) = &commit.effects {
-            let is_stored = self.read(Wanted::Outcome(effects.receipt_id())).await.ok()?.state.is_some();
-            if is_stored && effects.receipt_outcome.is_some() {
-                // The receipt is a call's outcome, which another attempt of that call may have stored. So check the row
-                // too.
-                let is_applied = self.looks_applied(commit).await? && !self.shard.has_forked_since(generation);
-                return if is_applied { Some(true) } else { None };
-            }
-            return Some(is_stored);
-        }
+        let Some(effects) = &commit.effects else { return self.is_row_written(commit, generation).await };
 
+        match &effects.witness {
+            Witness::Receipt => self.has_outcome(effects.receipt_id()).await,
+            Witness::Outcome(id) => {
+                if !self.has_outcome(id.clone()).await? {
+                    return Some(false);
+                }
+                // Another attempt of the call may have stored the outcome.
+                self.is_row_written(commit, generation).await.filter(|is_written| *is_written)
+            }
+            Witness::Consumed(id) => {
+                // The row comes first, because its read waits for the next fence.
+                if !self.is_row_written(commit, generation).await? {
+                    return Some(false);
+                }
+                let message = self.storage.message(self.shard.lease.shard(), *id).await.ok()?;
+                if message.is_none() { Some(true) } else { None }
+            }
+        }
+    }
+
+    /// `None` if the read fails.
+    async fn has_outcome(&mut self, id: Arc<str>) -> Option<bool> {
+        Some(self.read(Wanted::Outcome(id)).await.ok()?.state.is_some())
+    }
+
+    /// Like [`was_applied`](Self::was_applied), but it judges by the object's row alone.
+    async fn is_row_written(&mut self, commit: &Commit, generation: u64) -> Option<bool> {
         let looks_applied = self.looks_applied(commit).await?;
         if looks_applied && self.shard.has_forked_since(generation) {
             // After a failover, the new server may have got an equal row from another commit.

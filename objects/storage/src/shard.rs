@@ -5,6 +5,7 @@
 //! one.
 
 use super::Storage;
+use super::deletions::Undeleted;
 use super::erasures::Wipes;
 use super::marks::Histories;
 use crate::lock;
@@ -55,6 +56,7 @@ pub(super) struct Shard {
     pub is_loaded: AtomicBool,
     pub histories: Histories,
     pub wipes: watch::Sender<Wipes>,
+    pub undeleted: Undeleted,
     /// Set once the holds of its keys were read, or that has failed.
     pub knows_holds: SetOnce<()>,
     /// When this process began to hold it, in Unix milliseconds.
@@ -91,6 +93,7 @@ impl Shard {
             is_loaded: false.into(),
             histories: Histories::default(),
             wipes: watch::Sender::default(),
+            undeleted: Undeleted::default(),
             knows_holds: SetOnce::new(),
             since_ms,
             kinds_with_entries: Mutex::default(),

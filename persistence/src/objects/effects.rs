@@ -3,8 +3,8 @@
 //! These *effects* have tables and a schema version of their own, which older builds ignore. The first commit with
 //! effects makes the tables.
 //!
-//! If the answer to a commit is lost, its writer must find out whether it was applied. So each commit with effects also
-//! stores a *receipt*, which the writer can look up.
+//! If the answer to a commit is lost, its writer must find out whether it was applied. So each commit with effects leaves
+//! a [`Witness`], which the writer can look up.
 
 use super::ObjectId;
 use super::entries::{EntryChanges, Logs};
@@ -24,18 +24,30 @@ pub(super) const EXPIRY_MARGIN_MS: i64 = 60_000;
 /// If an object's [life](super::entries) begins with this commit, the receipt identifies that life too.
 pub type Receipt = i64;
 
+/// The row by which the writer of a commit can tell that it was applied.
+///
+/// Another commit may have stored the same outcome, or consumed the same message. So with those witnesses, the commit must
+/// raise the version of its object's row, and the writer must check that row too.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Witness {
+    /// The commit stores its receipt, as an outcome with the id [`Effects::receipt_id`].
+    #[default]
+    Receipt,
+    /// One of the commit's outcomes, by its id. It must be kept beyond the commit's deadline.
+    Outcome(Arc<str>),
+    /// One of the messages that the commit consumes.
+    Consumed(MessageId),
+}
+
 /// The effects of one commit.
 #[derive(Debug, Clone, Default)]
 pub struct Effects {
-    /// Identifies the commit. It is stored as an outcome with the id [`receipt_id`](Self::receipt_id), so that the
-    /// writer can look it up.
+    /// Identifies the commit.
     pub receipt: Receipt,
     /// How long the receipt is kept. That must outlast the commit's deadline.
     pub receipt_kept_ms: i64,
-    /// The id of one of `outcomes` that serves as the receipt, so that no separate receipt is stored. That outcome must
-    /// be kept beyond the commit's deadline. Another attempt of the same call may have stored that outcome, so the
-    /// writer must also check the row's version.
-    pub receipt_outcome: Option<Arc<str>>,
+    /// What shows that the commit was applied.
+    pub witness: Witness,
     /// The changes of each log or map.
     pub entries: Vec<EntryChanges>,
     /// The messages and timers to send, in order. A timer replaces the one that has its name.
@@ -77,10 +89,10 @@ pub enum Expiry {
 }
 
 impl Effects {
-    /// The id of the outcome that serves as this commit's receipt.
+    /// The id of the outcome that stores this commit's receipt.
     #[must_use]
     pub fn receipt_id(&self) -> Arc<str> {
-        self.receipt_outcome.clone().unwrap_or_else(|| format!("receipt:{}", self.receipt).into())
+        format!("receipt:{}", self.receipt).into()
     }
 
     /// The size of its entries, arguments and outcomes.
@@ -122,14 +134,14 @@ impl Effects {
         self.entries.iter().filter(|it| it.of.is_log).map(|it| (it.of.name.clone(), it.last)).collect()
     }
 
-    /// The rows to store in the table `outcomes`: the outcomes of calls, and the receipt unless an outcome replaces it.
+    /// The rows to store in the table `outcomes`: the outcomes of calls, and the receipt if that is the witness.
     pub(super) fn stored_outcomes(&self) -> impl Iterator<Item = CallOutcome> {
-        let receipt = if self.receipt_outcome.is_some() {
-            None
-        } else {
-            let expiry = Expiry::After(self.receipt_kept_ms);
-            Some(CallOutcome { id: self.receipt_id(), outcome: "null".into(), expiry })
-        };
+        let expiry = Expiry::After(self.receipt_kept_ms);
+        let receipt = (self.witness == Witness::Receipt).then(|| CallOutcome {
+            id: self.receipt_id(),
+            outcome: "null".into(),
+            expiry,
+        });
         self.outcomes.iter().cloned().chain(receipt)
     }
 

@@ -103,6 +103,7 @@ struct State {
     fails_next_read: bool,
     refused_discards: u32,
     pages_read: usize,
+    messages_and_memos_read: usize,
     /// The delayed writes, each with its namespace.
     late: Vec<(String, Write)>,
 }
@@ -141,6 +142,11 @@ impl MemoryObjectStore {
     /// How many pages of entries have been read so far.
     pub fn pages_read(&self) -> usize {
         self.state().pages_read
+    }
+
+    /// How many messages and memos have been asked for so far.
+    pub fn messages_and_memos_read(&self) -> usize {
+        self.state().messages_and_memos_read
     }
 
     /// Carries out the writes that were [delayed](Fault::Delayed).

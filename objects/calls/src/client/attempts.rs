@@ -319,6 +319,9 @@ impl Call for Attempts<'_> {
     }
 
     fn repeat(&mut self, outcome: &Outcome, history: &History, _: Duration) -> Repeat {
+        // The message may be gone by now, so the next receiver must read it.
+        self.request.copy = None;
+
         self.may_have_run |= history.may_have_run;
         let is_broken = self.refusal.is_none() && outcome.may_have_run();
         self.breaks += u32::from(is_broken);

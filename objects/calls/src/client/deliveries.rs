@@ -3,10 +3,11 @@
 
 use super::attempts::Attempts;
 use super::{Client, DELIVERY_TIMEOUT};
-use crate::wire::{Answer, Request, Wants};
+use crate::wire::{Answer, MessageCopy, Request, Wants};
 use futures::future::BoxFuture;
 use leasehold_gateway::retry::{Deadline, Retrier};
-use leasehold_objects_storage::{Error, ErrorReport, ObjectId};
+use leasehold_objects_storage::{Error, ErrorReport};
+use leasehold_persistence::objects::messages::Waiting;
 
 /// Why a message was not consumed, or a task has not begun.
 pub(crate) enum Undelivered {
@@ -17,22 +18,21 @@ pub(crate) enum Undelivered {
 }
 
 impl Client {
-    /// Asks the receiver `to` to run the message `id`. The receiver may also run up to `successors` of the next
-    /// messages from the same sender. For each of those that has taken effect, the result has the time at which it was
-    /// sent.
+    /// Asks the receiver of `message` to run it. The receiver may also run up to `successors` of the next messages from
+    /// the same sender. For each of those that has taken effect, the result has the time at which it was sent.
     pub(crate) fn deliver<'a>(
         &'a self,
         retrier: &'a Retrier,
-        to: ObjectId,
-        sender_shard: u32,
-        id: i64,
+        message: &Waiting,
+        copy: Option<MessageCopy>,
         successors: u32,
     ) -> BoxFuture<'a, Result<Vec<i64>, Undelivered>> {
         let request = Request {
             successors: (successors > 0).then_some(successors),
-            sender_shard: Some(sender_shard),
+            sender_shard: Some(message.pair.shard),
+            copy: copy.map(Box::new),
             takes_evidence: true,
-            ..Request::new(to, Wants::Delivery(id), DELIVERY_TIMEOUT)
+            ..Request::new(message.pair.to.clone(), Wants::Delivery(message.id), DELIVERY_TIMEOUT)
         };
 
         Box::pin(async move {

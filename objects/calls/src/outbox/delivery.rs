@@ -315,9 +315,10 @@ impl Outbox {
             offered = offered.min(message.backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX));
         }
 
+        let copy = self.work().copies.take(message.id);
         let under_way = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1);
         let delivered = if under_way <= MAX_FOR_ONE_RECEIVER {
-            self.client.deliver(retrier, to.clone(), message.pair.shard, message.id, offered).await
+            self.client.deliver(retrier, message, copy, offered).await
         } else {
             Err(Refused(Error::Overloaded("the receiver has too many deliveries".to_owned())))
         };

@@ -18,6 +18,7 @@
 //! | what did not fit its method's queue | the index of times, read for that method when the queue is short |
 
 mod bypass;
+mod copies;
 mod delivery;
 mod kept;
 mod late;
@@ -34,6 +35,7 @@ use crate::metrics::Metrics;
 use crate::owner::Watches;
 use crate::tasks::Tasks;
 use crate::wire::Remainder;
+use copies::Copies;
 use futures::FutureExt;
 use hashlink::LinkedHashSet;
 use late::Late;
@@ -93,6 +95,7 @@ struct Work {
     shares: Shares,
     late: Late,
     offers: Offers,
+    copies: Copies,
     /// The pairs whose first message must be read, in order of arrival.
     ready: LinkedHashSet<Pair>,
     /// The scans that are under way, by shard.
@@ -211,6 +214,7 @@ impl Outbox {
             if send.is_timer {
                 self.note_time(shard, send.due);
             } else {
+                self.work().copies.keep(from, send);
                 self.note_pair(Pair { shard, from: from.clone(), to: send.to.clone() });
             }
         }
@@ -264,6 +268,7 @@ impl Outbox {
             return;
         }
 
+        self.work().copies.clear();
         self.work().scan(shard);
         self.may_scan.notify_one();
 

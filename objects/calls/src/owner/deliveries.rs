@@ -29,12 +29,14 @@ pub(crate) const MAX_SUCCESSORS: u32 = 255;
 pub(super) const MAX_SUCCESSORS_AT_ONCE: usize = 4096;
 
 /// What a sender asks for.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Delivery {
     pub id: MessageId,
     pub sender_shard: u32,
     /// The most successors that may be consumed with the message.
     pub offered: u32,
+    /// The message, if the sender has sent a copy of it.
+    pub copy: Option<Box<Message>>,
 }
 
 /// A message that may run. `mark` is its crash mark, if it needs one: a stored note that the run has begun, so that a
@@ -129,13 +131,17 @@ impl Owner {
         delivery: Delivery,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let _twin = self.twins.enter(&object, &format!("message:{}", delivery.id).into(), deadline).await?;
+        let twin = self.twins.enter(&object, &format!("message:{}", delivery.id).into(), deadline).await?;
+
+        // Once anything has run, only the message's row can tell whether it still waits.
+        let without_copy = Delivery { copy: None, ..delivery };
+        let delivery = if twin.has_waited { without_copy.clone() } else { delivery };
 
         let consumed = Arc::default();
         match self.try_delivery(&lease, &object, delivery, &consumed, deadline).await {
             // The second try knows of a deletion, so no further one withdraws it.
             Err(Error::Unreachable(_)) if lock(&consumed).has_met_deletion => {
-                Box::pin(self.try_delivery(&lease, &object, delivery, &Arc::default(), deadline)).await
+                Box::pin(self.try_delivery(&lease, &object, without_copy, &Arc::default(), deadline)).await
             }
             answer => answer,
         }
@@ -145,7 +151,7 @@ impl Owner {
         &self,
         lease: &Lease,
         object: &ObjectId,
-        Delivery { id, sender_shard, offered }: Delivery,
+        Delivery { id, sender_shard, offered, copy }: Delivery,
         consumed: &Arc<Mutex<Consumed>>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
@@ -157,7 +163,7 @@ impl Owner {
         let room = self.room_for_successors.try_acquire_many(offered);
         let most_successors = if room.is_ok() { offered } else { 0 };
         let (mut next, deleted_at) = tokio::try_join!(
-            self.storage.receive((lease, object), (sender_shard, id), most_successors),
+            self.storage.receive((lease, object), (sender_shard, id), copy, most_successors),
             self.storage.deleted_at(lease, object)
         )?;
         if next.is_empty() {

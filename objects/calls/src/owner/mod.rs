@@ -188,7 +188,7 @@ impl Owner {
         within: Duration,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let Request { id, expires, begin_by, wants, successors, sender_shard, timing, .. } = request;
+        let Request { id, expires, begin_by, wants, successors, sender_shard, copy, timing, .. } = request;
         let owner = Arc::clone(self);
 
         match wants {
@@ -209,7 +209,8 @@ impl Owner {
                 let Some(sender_shard) = sender_shard else {
                     return Err(Error::InvalidField("sender_shard: a delivery needs it".to_owned()));
                 };
-                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0) };
+                let copy = copy.map(|it| Box::new(it.into_message(sender_shard, object.clone())));
+                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0), copy };
                 owner.deliver_within(lease, object, delivery, within).await
             }
 

@@ -47,6 +47,7 @@ impl MemoryObjectStore {
 #[async_trait]
 impl MemoStore for MemoryObjectStore {
     async fn memos(&self, namespace: &str, reads: &[&MemoRead]) -> Result<Vec<Vec<Memo>>, Error> {
+        self.state().messages_and_memos_read += reads.len();
         self.within(namespace, |it| reads.iter().map(|read| it.effects.memos(read)).collect())
     }
 

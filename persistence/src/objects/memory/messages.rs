@@ -227,6 +227,7 @@ impl MessageStore for MemoryObjectStore {
     }
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
+        self.state().messages_and_memos_read += reads.len();
         self.with_messages(namespace, |all| reads.iter().map(|read| all.read(**read)).collect())
     }
 
