@@ -5,7 +5,7 @@ use super::cluster::{Cluster, SHARDS, Service};
 use crate::{Kind, Method, MethodResult, Methods, Turn, lock};
 use leasehold_objects_calls::Operation;
 use leasehold_persistence::objects::Fault;
-use leasehold_persistence::objects::messages::Waiting;
+use leasehold_persistence::objects::messages::{Note, Waiting};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -69,6 +69,15 @@ impl World {
         self.cluster.service.store_of(0).waiting_messages()
     }
 
+    /// Sends 100 slow messages, and returns one whose delivery has not begun.
+    async fn queue_one_of_100(&self) -> Waiting {
+        self.send(self.keys_of(1).take(100).collect(), 2000).await;
+        sleep(SECOND / 4).await;
+
+        let has_begun = |message: &Waiting| lock(&self.runs).iter().any(|key| **key == *message.pair.to.key);
+        self.waiting().into_iter().rfind(|it| !has_begun(it)).unwrap()
+    }
+
     async fn drop_message(&self, message: &Waiting) {
         let client = self.cluster.executors[0].store.cache.calls.client();
         let sender = message.pair.from.clone();
@@ -98,15 +107,23 @@ async fn m8_the_receiver_of_a_new_message_reads_neither_its_row_nor_a_deletion()
 #[tokio::test(start_paused = true)]
 async fn m9_a_message_that_is_dropped_while_it_is_queued_never_runs() {
     let world = World::start(0).await;
-    world.send(world.keys_of(1).take(100).collect(), 2000).await;
-    sleep(SECOND / 10).await;
-
-    let has_begun = |message: &Waiting| lock(&world.runs).iter().any(|key| **key == *message.pair.to.key);
-    let queued = world.waiting().into_iter().rfind(|it| !has_begun(it)).unwrap();
+    let queued = world.queue_one_of_100().await;
     world.drop_message(&queued).await;
     sleep(PATIENCE).await;
     assert_eq!(world.runs_and_effects(&queued.pair.to.key).await, (0, 0));
     assert_eq!(lock(&world.runs).len(), 99);
+}
+
+#[tokio::test(start_paused = true)]
+async fn m9_a_copy_does_not_hide_the_crash_marks_of_its_message_from_the_next_owner() {
+    let mut world = World::start(0).await;
+    let queued = world.queue_one_of_100().await;
+    let storage = &world.cluster.executors[0].store.cache.storage;
+    assert!(storage.note(0, queued.id, Note::Marks(100)).await.unwrap());
+
+    world.cluster.crash(1).await;
+    sleep(PATIENCE).await;
+    assert_eq!(world.runs_and_effects(&queued.pair.to.key).await, (0, 0));
 }
 
 #[tokio::test(start_paused = true)]

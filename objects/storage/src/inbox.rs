@@ -150,8 +150,8 @@ impl Storage {
     /// `message` is the sender's shard and the message's id. The result is empty if it has taken effect, or is
     /// cancelled.
     ///
-    /// A `copy` takes the place of the read, unless the row is in another partition. There, only a read after the pin
-    /// keeps the message from taking effect twice.
+    /// A `copy` takes the place of the read, with two exceptions. If the row is in another partition, only a read after the
+    /// pin keeps the message from taking effect twice. And a message from before the lease may have got crash marks.
     ///
     /// # Errors
     /// The sender must deliver the message again. That also holds for [`acknowledge`](Self::acknowledge).
@@ -177,7 +177,7 @@ impl Storage {
 
         let message = async {
             match copy {
-                Some(copy) if !is_foreign => Ok(Some(*copy)),
+                Some(copy) if !is_foreign && copy.due >= self.held_since_ms(lease) => Ok(Some(*copy)),
                 Some(_) | None => self.message(sender_shard, id).await,
             }
         };
