@@ -120,13 +120,14 @@ def test_x8_a_turn_that_commits_while_the_import_waits_for_the_key_wins(shared: 
 
 def test_x8_an_object_that_is_created_after_the_preview_is_served_as_it_is(shared: Cluster) -> None:
     key = shared.key()
-    operator = begin(shared, "import", save(shared, text_of([room(key, 9)])), "--replace")
+    file = save(shared, text_of([{"kind": "counter", "key": key, "state": {"n": 9}}]))
+    operator = begin(shared, "import", file, "--replace", "--unchecked")
     await_question(operator)
 
-    shared.owner.run(key, ["add", 1])
+    shared.owner.change(key, add=1)
     assert agree(operator) == FAILED
-    assert shared.spare.follow(key).line() == {"n": 1}
-    assert (shared.owner.run(key, ["add", 1]), shared.room(key)) == ([2], Row(2, 2))
+    assert f"skipped counter {key}: it has changed" in operator.log.read_text()
+    assert (shared.owner.n(key), shared.row(key)) == (1, Row(1, 1))
 
 
 @in_python
