@@ -41,8 +41,8 @@ impl Expected {
         Self { version, stamp: Some(stamp.to_string()) }
     }
 
-    pub(crate) const fn is_absent(&self) -> bool {
-        self.version == 0
+    pub(crate) fn is_absent(&self) -> bool {
+        *self == Self::default()
     }
 
     pub(crate) fn fits(&self, row: &Row) -> bool {

@@ -110,7 +110,7 @@ pub(crate) enum Wants {
         attempt: AttemptId,
         remainder: Remainder,
     },
-    /// Runs the message with this id. Without [`Request::copy`], the owner reads it from the database.
+    /// Runs the message with this id. The owner reads it from the database, unless it can use [`Request::copy`].
     Delivery(i64),
     /// Fetches the response that a bundle has left for later under this number. See [`Response::later`].
     Collect(u64),

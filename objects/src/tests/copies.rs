@@ -13,6 +13,7 @@ use tokio::time::sleep;
 const COUNTS: Kind<u32> = Kind::new("count");
 /// Adds 1, after so many milliseconds.
 const ADD: Method<u32, (u64,)> = COUNTS.method("add");
+const DELETE: Method<u32> = COUNTS.method("delete");
 /// Sends `ADD` to each of the keys.
 const SEND: Method<u32, (Vec<String>, u64)> = COUNTS.method("send");
 
@@ -38,7 +39,11 @@ fn methods(runs: Runs) -> Methods {
     fn send(count: &mut Turn<u32>, keys: Vec<String>, ms: u64) -> MethodResult {
         Ok(keys.iter().try_for_each(|key| count.send(ADD, key, (ms,)))?)
     }
-    Methods::new().async_method_with(ADD, runs, add).method(SEND, send)
+    fn delete(count: &mut Turn<u32>) -> MethodResult {
+        count.delete();
+        Ok(())
+    }
+    Methods::new().async_method_with(ADD, runs, add).method(DELETE, delete).method(SEND, send)
 }
 
 impl World {
@@ -109,6 +114,20 @@ async fn m9_a_message_that_is_dropped_while_it_is_queued_never_runs() {
     let world = World::start(0).await;
     let queued = world.queue_one_of_100().await;
     world.drop_message(&queued).await;
+    sleep(PATIENCE).await;
+    assert_eq!(world.runs_and_effects(&queued.pair.to.key).await, (0, 0));
+    assert_eq!(lock(&world.runs).len(), 99);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a5_a_copy_does_not_create_a_receiver_that_is_deleted_while_it_is_queued() {
+    let world = World::start(0).await;
+    world.send(world.keys_of(1).take(100).collect(), 0).await;
+    sleep(SECOND).await;
+    lock(&world.runs).clear();
+
+    let queued = world.queue_one_of_100().await;
+    world.cluster.executors[0].store.client().call(DELETE, &queued.pair.to.key, ()).await.unwrap();
     sleep(PATIENCE).await;
     assert_eq!(world.runs_and_effects(&queued.pair.to.key).await, (0, 0));
     assert_eq!(lock(&world.runs).len(), 99);

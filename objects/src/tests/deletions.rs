@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, SHARDS, Service};
 use crate::{Kind, Method, MethodResult, Methods, Timer, Turn};
 use leasehold_objects_storage::{Change, Commit, Encoded, ObjectId};
-use leasehold_persistence::objects::memos::Sort;
+use leasehold_persistence::objects::memos::{Action, MemoChange, Sort};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -62,31 +62,21 @@ async fn a5_a_deletion_is_remembered_only_while_an_older_timer_waits_in_any_part
 }
 
 #[tokio::test(start_paused = true)]
-async fn a5_a_deletion_is_noticed_after_an_earlier_delivery_has_found_none() {
+async fn a5_a_timer_heeds_a_deletion_that_a_restore_has_brought_back_unnoticed() {
     let cluster = Cluster::start(&Service::new(|_| methods())).await;
     let client = cluster.executors[0].store.client();
-    for seconds in [1, 10] {
-        client.call(PLAN, "sender", ("a".to_owned(), seconds)).await.unwrap();
-    }
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(client.at(COUNTS, "a").read().await.unwrap(), 1);
-
-    client.call(DELETE, "a", ()).await.unwrap();
-    sleep(Duration::from_secs(10)).await;
-    assert_eq!(client.at(COUNTS, "a").read().await.unwrap(), 0);
-    assert_eq!(count_memos(&cluster.service, Sort::KeptMessage), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a5_deliveries_to_other_objects_of_its_shard_do_not_hide_a_deletion() {
-    let cluster = Cluster::start(&Service::new(|_| methods())).await;
-    let client = cluster.executors[0].store.client();
+    let receiver = ObjectId { kind: "count".into(), key: "a".into() };
+    let owner = &cluster.executors[cluster.executors[0].store.shards.shard_of("a") as usize].store;
+    let storage = &owner.cache.storage;
+    let lease = owner.shards.lease(owner.shards.shard_of("a")).unwrap();
     client.call(PLAN, "sender", ("a".to_owned(), 10)).await.unwrap();
-    client.call(ADD, "a", ()).await.unwrap();
-    client.call(DELETE, "a", ()).await.unwrap();
-    for other in 0..100 {
-        client.call(PLAN, "sender", (other.to_string(), 1)).await.unwrap();
-    }
+    assert_eq!(storage.deleted_at(&lease, &receiver).await, Ok(None));
+
+    // The memo has the receiver's fingerprint, and comes without a deleting commit.
+    let memo =
+        MemoChange { sort: Sort::Deletion, id: "c3fe7f8abccb18b6061488399ac8bd60".into(), action: Action::PutTime };
+    let restore = Commit { memos: vec![memo], ..Commit::new(receiver, 0, Change::Keep) };
+    storage.commit(&lease, &restore, storage.deadline()).await.unwrap();
 
     sleep(Duration::from_secs(15)).await;
     assert_eq!(client.at(COUNTS, "a").read().await.unwrap(), 0);

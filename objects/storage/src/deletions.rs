@@ -35,11 +35,11 @@ const PAUSE_FACTOR: u32 = 10;
 /// The memos of deletions, by the fingerprints of their objects.
 type Deletions = HashMap<Arc<str>, Memo>;
 
-/// The fingerprints of a shard that are known to have no memo of a deletion, so that their deliveries need no read.
+/// The fingerprints of a shard that are known to have no memo of a deletion, so that a new message needs no read.
 ///
 /// A read finds the next memo from a fingerprint on. If it finds none, no higher fingerprint has one either. So in a shard
-/// without deletions, a few reads cover nearly all objects. Only the owner's commits add memos, so that knowledge holds
-/// for the rest of its [`Period`].
+/// without deletions, a few reads cover nearly all objects. Of all commits, only the owner's add memos, so
+/// that knowledge holds for the rest of its [`Period`].
 #[derive(Default)]
 pub(super) struct Undeleted {
     /// How many deleting commits have ended.
@@ -153,10 +153,6 @@ impl Storage {
         let shard = self.shard(lease);
         let period = shard.undeleted.period(fence.generation);
         let wanted = fingerprint(id);
-        if shard.undeleted.contains(period, &wanted) {
-            return Ok(None);
-        }
-
         let next = self.next_memo(lease.shard(), Sort::Deletion, &wanted, deadline).await?;
         let Some(next) = next else {
             shard.undeleted.note_none_from(period, wanted);
@@ -175,6 +171,16 @@ impl Storage {
         let read = EnvelopeRead { from: id, limit: 1 };
         let found = self.envelopes.call(sender_shard, read, None, self.deadline()).await.map_err(unavailable)?;
         Ok(found.iter().all(|it| it.id != id || precedes(it, deleted_at)))
+    }
+
+    /// Whether earlier reads have shown that the object has no memo of a deletion.
+    ///
+    /// Rely on it only for a message that has just been sent. A restore that this owner has not noticed yet may have
+    /// brought back a memo, together with the messages from before that deletion.
+    pub fn is_known_undeleted(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> bool {
+        let shard = self.shard(lease);
+        let Some(fence) = shard.fence() else { return false };
+        shard.undeleted.contains(shard.undeleted.period(fence.generation), &fingerprint(id))
     }
 
     /// Keeps removing the memos of deletions that no message needs. It does not return.

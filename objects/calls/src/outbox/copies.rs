@@ -2,8 +2,8 @@
 //! which saves the receiver a read of the database.
 //!
 //! A copy never decides whether a message takes effect: the receiver's commit is refused if the row is gone. But a method
-//! should not even run for such a message. So a copy is used once, and all copies are dropped whenever rows may have
-//! changed without the outbox, as by an operator or another owner.
+//! should not even run for such a message. So a copy is used once, and all copies are dropped whenever the outbox
+//! reads a shard anew: after an operator's command, a move or a restore, and each minute.
 
 use crate::wire::MessageCopy;
 use hashlink::LruCache;

@@ -1,8 +1,8 @@
 //! Delivers the messages and timers that the objects of this process have sent, and begins their due tasks.
 //!
 //! All of that work is stored in the database, and may be far more than fits into memory. Only the owner writes a
-//! shard, so it knows what is due without polling. Memory holds one time for each shard, a bounded list of pairs, and a
-//! bounded queue for each method.
+//! shard, so it knows what is due without polling. Memory holds one time for each shard, a bounded list of pairs, a
+//! bounded queue for each method, and [`copies`] of the newest messages.
 //!
 //! A *pair* is a sender and a receiver. Its messages are delivered in order, so only its first message is ever queued.
 //! The *index of times* is the database's index of the timers, tasks and postponed messages of a shard, by when they

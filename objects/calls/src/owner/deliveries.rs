@@ -6,8 +6,8 @@
 //! after the message before it, or not at all. The pair therefore keeps its order. A successor that fails stays stored,
 //! and its failures count only once it is the first message of a delivery.
 //!
-//! A message that is older than its receiver's deletion must not create the receiver again. The delivery finds that out
-//! while it reads the message, and tells the runner. If a deletion comes after that read, the delivery starts over.
+//! A message that is older than its receiver's deletion must not create the receiver again. The delivery checks for a
+//! deletion first, and tells the runner. If one comes after that check, the delivery starts over.
 
 use super::runs::{Completion, Consumed, Received};
 use super::{Owner, Run, Successor};
@@ -155,17 +155,19 @@ impl Owner {
         consumed: &Arc<Mutex<Consumed>>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        // The run is opened before the message is read. If a commit cancels the message or deletes its receiver after
-        // the read, the open run is notified.
+        // The run is opened before the message and its receiver are checked. If a commit cancels the message or deletes
+        // its receiver afterwards, the open run is notified.
         let ticket = self.runs.open(object, Completion::Message(Arc::clone(consumed)))?;
 
         let offered = offered.min(MAX_SUCCESSORS);
         let room = self.room_for_successors.try_acquire_many(offered);
         let most_successors = if room.is_ok() { offered } else { 0 };
-        let (mut next, deleted_at) = tokio::try_join!(
-            self.storage.receive((lease, object), (sender_shard, id), copy, most_successors),
-            self.storage.deleted_at(lease, object)
-        )?;
+
+        // Only a new message has a copy.
+        let is_undeleted = copy.is_some() && self.storage.is_known_undeleted(lease, object);
+        let deleted_at = async { if is_undeleted { Ok(None) } else { self.storage.deleted_at(lease, object).await } };
+        let received = self.storage.receive((lease, object), (sender_shard, id), copy, most_successors);
+        let (mut next, deleted_at) = tokio::try_join!(received, deleted_at)?;
         if next.is_empty() {
             return Ok(Answer::Delivered);
         }

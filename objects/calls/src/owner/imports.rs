@@ -58,7 +58,8 @@ impl Owner {
         import: &Import,
         deadline: Instant,
     ) -> Result<Tried, Error> {
-        if !import.expected.is_absent() {
+        // All attempts of a staged import have the same receipt. So a repeat must see the row before it commits.
+        if !import.expected.is_absent() || import.staged.is_some() {
             let row = self.storage.load(lease, id, deadline).await?;
             let replaced = self.replace(calls, lease, (id, &row), import, deadline).await;
             return Ok(Tried { row, replaced });
@@ -66,13 +67,14 @@ impl Owner {
 
         // The commit that creates an object also checks that it has no row. So the row is loaded only after a refusal.
         let absent = self.storage.absent_row(lease);
-        let replaced = self.replace(calls, lease, (id, &absent), import, deadline).await;
-        if matches!(replaced, Ok(Some(_)) | Err(Error::OutcomeUnknown(_))) {
-            return Ok(Tried { row: absent, replaced });
-        }
+        let refusal = match self.replace(calls, lease, (id, &absent), import, deadline).await {
+            replaced @ (Ok(_) | Err(Error::OutcomeUnknown(_))) => return Ok(Tried { row: absent, replaced }),
+            Err(refusal) => refusal,
+        };
 
-        let row = self.storage.load(lease, id, self.storage.deadline()).await?;
-        let replaced = if import.expected.fits(&row) { replaced } else { Ok(None) };
+        // If the load fails too, the refusal tells the operator more.
+        let Ok(row) = self.storage.load(lease, id, deadline).await else { return Err(refusal) };
+        let replaced = if import.expected.fits(&row) { Err(refusal) } else { Ok(None) };
         Ok(Tried { row, replaced })
     }
 

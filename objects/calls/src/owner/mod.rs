@@ -421,8 +421,8 @@ impl Owner {
         Answer::Heard
     }
 
-    /// Checks `draft`, and turns it into the effects of a commit. They include a receipt, by which the commit can be
-    /// looked up if it gets no answer.
+    /// Checks `draft`, and turns it into the effects of a commit. Their witness is a receipt, by which the commit
+    /// can be looked up if it gets no answer.
     pub fn effects_of(&self, draft: Draft) -> Result<Effects, Error> {
         // The margin keeps the receipt long enough even if the database's clock is set forward.
         let receipt_kept_ms = (self.storage.timeout() + CLOCK_MARGIN).as_millis().try_into().unwrap_or(i64::MAX);
