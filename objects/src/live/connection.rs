@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use std::fmt;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
@@ -31,11 +32,13 @@ struct Inner<P> {
     outbox: Arc<Outbox>,
     gate: Arc<Gate>,
     peer: P,
+    /// Whether its `connect` has begun. Until then, it is not listed and gets no broadcast.
+    has_begun: AtomicBool,
 }
 
 impl<P> Connection<P> {
     pub(super) fn new(outbox: Arc<Outbox>, gate: Arc<Gate>, peer: P) -> Self {
-        Self(Arc::new(Inner { outbox, gate, peer }))
+        Self(Arc::new(Inner { outbox, gate, peer, has_begun: false.into() }))
     }
 
     /// A number that no other connection of this process has.
@@ -99,6 +102,10 @@ impl<P> Connection<P> {
         self.0.gate.hold(Output::Close(Arc::clone(self.outbox()), close));
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.0.has_begun.load(Ordering::Acquire)
+    }
+
     pub(super) fn outbox(&self) -> &Arc<Outbox> {
         &self.0.outbox
     }
@@ -134,7 +141,13 @@ impl<P: Send + Sync> Connection<P> {
         has_input: watch::Receiver<()>,
     ) {
         let outbox = self.outbox();
-        if !self.handle(instance, Step::Connect, Box::pin(async { L::connect(instance, self).await })).await {
+        // The first step of `connect` may have to wait. If broadcasts reached the client meanwhile, it would hear a change,
+        // and then a snapshot that has the same change.
+        let connect = Box::pin(async {
+            self.0.has_begun.store(true, Ordering::Release);
+            L::connect(instance, self).await
+        });
+        if !self.handle(instance, Step::Connect, connect).await {
             return instance.remove(self);
         }
         outbox.admit();

@@ -130,7 +130,7 @@ impl<L: Live> Instance<L> {
     #[must_use]
     pub fn connections(&self) -> Vec<Connection<L::Peer>> {
         // A client that has left stays in the map until its last messages are handled.
-        lock(&self.connections).values().filter(|it| !it.outbox().is_closed()).cloned().collect()
+        lock(&self.connections).values().filter(|it| it.has_begun() && !it.outbox().is_closed()).cloned().collect()
     }
 
     /// [Sends](Connection::send) to all open connections.
@@ -222,7 +222,7 @@ impl<L: Live> Instance<L> {
     fn send_to(&self, payload: Payload, is_receiver: impl Fn(&Connection<L::Peer>) -> bool) {
         let origin = Origin::current();
         for connection in lock(&self.connections).values() {
-            if is_receiver(connection) {
+            if connection.has_begun() && is_receiver(connection) {
                 connection.send_from(origin, payload.clone());
             }
         }

@@ -18,7 +18,7 @@ use super::{Instance, Live, Loading};
 use crate::alarm::holding_shard;
 use crate::cache::InUse;
 use crate::{Error, MethodError, hangs};
-use futures::future::{BoxFuture, poll_immediate};
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
@@ -344,13 +344,7 @@ async fn attend<L: Live>(instance: &Instance<L>, arrival: Arrival<L>, has_input:
         Arrival::Connect { outbox, peer, input } => {
             let connection = instance.add(outbox, peer);
             let _counted = CountedConnection::new(instance);
-
-            // Broadcasts reach the connection from now on. If tokio made the task yield before `connect` begins, the
-            // client would hear a change, and then a snapshot that has the same change.
-            let mut serving = pin!(connection.serve(instance, input, has_input));
-            if unconstrained(poll_immediate(&mut serving)).await.is_none() {
-                serving.await;
-            }
+            connection.serve(instance, input, has_input).await;
         }
     }
 }

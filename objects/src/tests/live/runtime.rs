@@ -195,7 +195,10 @@ impl Live for Chatter {
         Ok(())
     }
 
-    async fn message(hall: &Instance<Self>, _: &Connection<()>, _: Payload) -> MethodResult {
+    async fn message(hall: &Instance<Self>, _: &Connection<()>, payload: Payload) -> MethodResult {
+        if payload.as_bytes() == b"slow edit" {
+            crate::rest::count_step(SECOND);
+        }
         hall.broadcast("change");
         Ok(())
     }
@@ -215,5 +218,18 @@ async fn n5_a_connect_that_sends_at_once_is_heard_first_however_many_clients_arr
         for client in &mut clients {
             assert_eq!(hear(client).await, "snapshot", "among {crowd}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn n5_a_connect_that_waits_for_its_thread_to_rest_is_still_heard_first() {
+    let test = Service::new("test").object::<Hall>().test().await.unwrap();
+    let mut clients = Vec::from_iter((0..5).map(|_| test.connect::<Chatter>("a", ())));
+    for client in &clients {
+        client.send("slow edit").await;
+    }
+
+    for client in &mut clients {
+        assert_eq!(hear(client).await, "snapshot");
     }
 }
