@@ -63,7 +63,7 @@ use futures::FutureExt;
 use http::StatusCode;
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Encoded, Error, ObjectId, Stamp, Storage, unix_ms};
-use leasehold_persistence::objects::effects::{Expiry, Witness};
+use leasehold_persistence::objects::effects::{CommitMarker, Expiry};
 use leasehold_shards::Lease;
 use metrics::Metrics;
 use outbox::Outbox;
@@ -238,7 +238,7 @@ impl Calls {
         self.owner.runs.complete(&mut commit, runs, &mut effects, self.storage.now_ms())?;
         effects.outcomes.extend(fingerprint.map(|it| it.0));
 
-        // A commit that saves needs no receipt if it has another witness. An outcome must not expire before its lookup.
+        // A commit that saves needs no receipt if it has another marker. An outcome must not expire before its lookup.
         if matches!(commit.change, Change::Save { .. }) {
             let needed_until = unix_ms(SystemTime::now() + self.storage.timeout() + wire::CLOCK_MARGIN / 2);
             let lasts = |expiry| match expiry {
@@ -246,9 +246,9 @@ impl Calls {
                 Expiry::After(ms) => ms >= effects.receipt_kept_ms,
             };
             if let Some(outcome) = effects.outcomes.last().filter(|it| lasts(it.expiry)) {
-                effects.witness = Witness::Outcome(outcome.id.clone());
+                effects.marker = CommitMarker::Outcome(outcome.id.clone());
             } else if let Some(message) = effects.consumes.first() {
-                effects.witness = Witness::Consumed(*message);
+                effects.marker = CommitMarker::Consumed(*message);
             }
         }
 

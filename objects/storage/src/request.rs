@@ -11,7 +11,7 @@ use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
 use crate::tables::{RowError, Trouble};
 use crate::{Error, error, lock};
 use leasehold_model::backoff::jittered;
-use leasehold_persistence::objects::effects::Witness;
+use leasehold_persistence::objects::effects::CommitMarker;
 use leasehold_persistence::objects::entries::{Page, PageRead};
 use leasehold_persistence::objects::{
     Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Stamp, Wanted, Written,
@@ -233,16 +233,16 @@ impl<'a> Request<'a> {
     async fn was_applied(&mut self, commit: &Commit, generation: u64) -> Option<bool> {
         let Some(effects) = &commit.effects else { return self.is_row_written(commit, generation).await };
 
-        match &effects.witness {
-            Witness::Receipt => self.has_outcome(effects.receipt_id()).await,
-            Witness::Outcome(id) => {
+        match &effects.marker {
+            CommitMarker::Receipt => self.has_outcome(effects.receipt_id()).await,
+            CommitMarker::Outcome(id) => {
                 if !self.has_outcome(id.clone()).await? {
                     return Some(false);
                 }
                 // Another attempt of the call may have stored the outcome.
                 self.is_row_written(commit, generation).await.filter(|is_written| *is_written)
             }
-            Witness::Consumed(id) => {
+            CommitMarker::Consumed(id) => {
                 // The row comes first, because its read waits for the next fence.
                 if !self.is_row_written(commit, generation).await? {
                     return Some(false);

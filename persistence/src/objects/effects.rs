@@ -4,7 +4,7 @@
 //! effects makes the tables.
 //!
 //! If the answer to a commit is lost, its writer must find out whether it was applied. So each commit with effects leaves
-//! a [`Witness`], which the writer can look up.
+//! a [`CommitMarker`], which the writer can look up.
 
 use super::ObjectId;
 use super::entries::{EntryChanges, Logs};
@@ -24,12 +24,12 @@ pub(super) const EXPIRY_MARGIN_MS: i64 = 60_000;
 /// If an object's [life](super::entries) begins with this commit, the receipt identifies that life too.
 pub type Receipt = i64;
 
-/// The row by which the writer of a commit can tell that it was applied.
+/// The row that a commit stores or removes, so that its writer can tell that it was applied.
 ///
-/// Another commit may have stored the same outcome, or consumed the same message. So with those witnesses, the commit must
+/// Another commit may have stored the same outcome, or consumed the same message. So with those markers, the commit must
 /// raise the version of its object's row, and the writer must check that row too.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Witness {
+pub enum CommitMarker {
     /// The commit stores its receipt, as an outcome with the id [`Effects::receipt_id`].
     #[default]
     Receipt,
@@ -47,7 +47,7 @@ pub struct Effects {
     /// How long the receipt is kept. That must outlast the commit's deadline.
     pub receipt_kept_ms: i64,
     /// What shows that the commit was applied.
-    pub witness: Witness,
+    pub marker: CommitMarker,
     /// The changes of each log or map.
     pub entries: Vec<EntryChanges>,
     /// The messages and timers to send, in order. A timer replaces the one that has its name.
@@ -134,10 +134,10 @@ impl Effects {
         self.entries.iter().filter(|it| it.of.is_log).map(|it| (it.of.name.clone(), it.last)).collect()
     }
 
-    /// The rows to store in the table `outcomes`: the outcomes of calls, and the receipt if that is the witness.
+    /// The rows to store in the table `outcomes`: the outcomes of calls, and the receipt if that is the marker.
     pub(super) fn stored_outcomes(&self) -> impl Iterator<Item = CallOutcome> {
         let expiry = Expiry::After(self.receipt_kept_ms);
-        let receipt = (self.witness == Witness::Receipt).then(|| CallOutcome {
+        let receipt = (self.marker == CommitMarker::Receipt).then(|| CallOutcome {
             id: self.receipt_id(),
             outcome: "null".into(),
             expiry,

@@ -133,7 +133,7 @@ impl Owner {
     ) -> Result<Answer, Error> {
         let twin = self.twins.enter(&object, &format!("message:{}", delivery.id).into(), deadline).await?;
 
-        // Once anything has run, only the message's row can tell whether it still waits.
+        // After another delivery or a first try, the message may be gone. So its row must be read.
         let without_copy = Delivery { copy: None, ..delivery };
         let delivery = if twin.has_waited { without_copy.clone() } else { delivery };
 

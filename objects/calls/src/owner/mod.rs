@@ -421,7 +421,7 @@ impl Owner {
         Answer::Heard
     }
 
-    /// Checks `draft`, and turns it into the effects of a commit. Their witness is a receipt, by which the commit
+    /// Checks `draft`, and turns it into the effects of a commit. Their marker is a receipt, by which the commit
     /// can be looked up if it gets no answer.
     pub fn effects_of(&self, draft: Draft) -> Result<Effects, Error> {
         // The margin keeps the receipt long enough even if the database's clock is set forward.

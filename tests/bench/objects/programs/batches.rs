@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
 use leasehold_objects_storage::random_id;
-use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry, Witness};
+use leasehold_persistence::objects::effects::{CallOutcome, CommitMarker, Effects, Expiry};
 use leasehold_persistence::objects::{Change, Commit, Encoded, Fence, ObjectId, Write, Written, open};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn call(key: u32, version: u64) -> Write {
     let (id, outcome) =
         (Arc::<str>::from(format!("call:{:032x}", random_id())), format!(r#"{{"result":{version}}}"#).into());
     let outcomes = vec![CallOutcome { id: id.clone(), outcome, expiry: Expiry::After(330_000) }];
-    let effects = Effects { receipt: random_id(), witness: Witness::Outcome(id), outcomes, ..Effects::default() };
+    let effects = Effects { receipt: random_id(), marker: CommitMarker::Outcome(id), outcomes, ..Effects::default() };
     let change = Change::Save { state: Some(Encoded::Json(version.to_string().into())), alarm: None };
     let commit = Commit::new(ObjectId { kind: "counter".into(), key: format!("k{key}").into() }, version, change);
     (fence(key), Commit { effects: Some(Arc::new(effects)), ..commit })
